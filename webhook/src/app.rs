@@ -11,18 +11,17 @@ use tokio::sync::watch;
 
 use crate::cache_nodes::CacheNodes;
 use crate::config::Config;
-use crate::image_policies::ImagePolicies;
-use crate::loops::Loops;
 use crate::metrics::Metrics;
 use crate::policy_file;
 use crate::prefetched;
 use crate::proxy_coverage::ProxyCoverage;
 use crate::reviewer::Reviewer;
 use crate::server;
+use crate::trials::Trials;
 
 /// Starts the webhook on a bound listener. The webhook becomes ready once it has a policy and a certificate and a cache
 /// node has answered. Until then it could rewrite nothing, while another webhook pod may be able to. Without a
-/// `client`, rewritten images are not checked against other admission policies.
+/// `client`, rewritten images are not checked against other admission rules.
 pub fn start(
     config: &Config,
     client: Option<Client>,
@@ -47,8 +46,8 @@ pub fn start(
             .clone()
             .filter(|_| config.prefetch)
             .map(|client| prefetched::start(client, work)),
-        image_policies: ImagePolicies::new(client, work),
-        loops: Mutex::new(Loops::shared_by(config.replicas)),
+        trials: Trials::new(client, work),
+        loops: Mutex::default(),
         metrics,
     };
     server::start(

@@ -31,7 +31,7 @@ pub struct Config {
     pub namespace: String,
     /// The port of the proxies on every node.
     pub proxy_port: u16,
-    /// Number of webhooks that share the reviews, this one included.
+    /// Number of webhook pods. It has no effect.
     pub replicas: NonZeroUsize,
     /// File with the rules about what is not rewritten; reloaded when it changes.
     pub policy_file: PathBuf,
@@ -96,7 +96,7 @@ struct RawConfig {
     namespace: String,
     /// Port in rewritten images. Default: `7439`. Chart: `proxy.hostPort`.
     proxy_port: Option<u16>,
-    /// Number of webhook pods, for loop detection. Default: `1`. Chart: `webhook.replicas`.
+    /// Number of webhook pods. It is accepted, but has no effect. Default: `1`. Chart: `webhook.replicas`.
     replicas: Option<NonZeroUsize>,
     /// The policy file. Chart: fixed.
     policy_file: PathBuf,

@@ -12,7 +12,6 @@ mod app;
 mod cache_nodes;
 mod config;
 mod image_admission;
-mod image_policies;
 mod loops;
 mod metrics;
 pub mod not_rewritten;
@@ -27,6 +26,7 @@ mod reviewer;
 pub mod rewrite;
 mod scope;
 mod server;
+mod trials;
 
 pub use app::start;
 pub use config::{Config, ConfigError, NodeAddress, ProxyDaemonSet};

@@ -1,50 +1,54 @@
-//! Finds owners that keep recreating a pod because its images differ from the images that they specified.
+//! Finds owners that keep replacing a pod because its images differ from the images that they specified.
 //!
-//! A name belongs to one pod at a time, so each further creation with that name proves that the previous pod was
-//! deleted. Names that the API server generates prove nothing. For pods with generated names, only creations that are
-//! spread over time count, and a burst counts once. Memory is bounded; an owner that was evicted is detected again.
+//! Such an owner deletes a rewritten pod that has not finished, then the successor of that pod, and so on. The webhook
+//! counts these deletions. A rollout or a scale-down is no such chain, because it deletes pods that existed side by
+//! side. Memory is bounded; an owner that was evicted from it is detected again.
 //!
-//! Each webhook counts only its own reviews: the API server may call the webhooks in turn, or always the same one.
+//! Each webhook pod counts only the deletions that the API server reports to it.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
-use std::time::Duration;
 
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use lru::LruCache;
-use tokio::time::Instant;
 
 use crate::pod::Pod;
 
-/// This many creations within [`WINDOW`] are a loop. Nobody deletes a pod by hand that often.
-const CREATIONS: usize = 6;
-/// Lower bound of that threshold, however many webhooks share the reviews: somebody may delete a pod by hand once or
-/// twice.
-const CREATIONS_MIN: usize = 3;
-/// The period in which creations are counted. Operators check their pods a few times a minute.
-const WINDOW: Duration = Duration::from_secs(180);
-/// Creations of pods with generated names count once within this time: the owner is scaling up.
-const BURST: Duration = Duration::from_secs(5);
+/// A chain of this many deletions within [`WINDOW`] is a loop. People rarely delete the same pod that often.
+const DELETIONS: usize = 4;
+/// The period in which deletions are counted. Some operators check their pods only every ten minutes.
+const WINDOW: SignedDuration = SignedDuration::from_hours(1);
+/// How much the API server's clock may lag behind. Its times are also rounded down to seconds.
+const CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(5);
 /// How long the images of such an owner are not rewritten.
-const EXCLUDED_FOR: Duration = Duration::from_secs(3600);
-/// Maximum number of remembered owners, at about 300 bytes each.
-const OWNERS_MAX: usize = 1024;
-/// Kubernetes' own controllers create pods from templates and never check the images of a running pod.
+const EXCLUDED_FOR: SignedDuration = SignedDuration::from_hours(1);
+/// Maximum number of remembered pods, and of remembered owners, at about 300 bytes each.
+const REMEMBERED_MAX: usize = 4096;
+/// Kubernetes' own controllers create pods from templates and never check the images of a running pod. The chart's
+/// `kuik.webhookConditions` has the same groups.
 const TRUSTED_GROUPS: [&str; 2] = ["apps", "batch"];
 
-/// A pod of an owner that might recreate it.
+/// A pod of an owner that might replace it. A pod and its successors are equal.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct OwnedPod {
     owner: String,
-    pod: String,
-    named: bool,
+    /// The prefix of a generated name, or else the name.
+    name: String,
 }
 
-/// Counts the creations of pods by owner.
+/// The deletion of a pod.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Deletion {
+    /// When the pod was created, by the API server's clock.
+    pub(crate) created_at: Timestamp,
+    pub(crate) at: Timestamp,
+}
+
+/// Counts the deletions of pods by owner.
 #[derive(Debug)]
 pub(crate) struct Loops {
-    recent: LruCache<OwnedPod, VecDeque<Instant>>,
-    excluded: LruCache<String, Instant>,
-    creations: usize,
+    chains: LruCache<OwnedPod, VecDeque<Deletion>>,
+    excluded: LruCache<String, Timestamp>,
 }
 
 impl OwnedPod {
@@ -54,12 +58,10 @@ impl OwnedPod {
         if TRUSTED_GROUPS.contains(&owner.group()) || owner.kind == "ReplicationController" {
             return None;
         }
-        let name = pod.metadata.name.as_ref().filter(|name| !name.is_empty());
-        let generated = pod.metadata.generate_name.as_ref();
+        let prefix = pod.metadata.generate_name.as_ref().filter(|prefix| !prefix.is_empty());
         Some(Self {
             owner: format!("{} {namespace}/{}", owner.kind, owner.name),
-            pod: name.or(generated)?.clone(),
-            named: name.is_some(),
+            name: prefix.or(pod.metadata.name.as_ref())?.clone(),
         })
     }
 
@@ -69,143 +71,129 @@ impl OwnedPod {
     }
 }
 
-impl Loops {
-    /// Creates the counters of one of `n_webhooks`, each of which sees its share of the creations.
-    pub(crate) fn shared_by(n_webhooks: NonZeroUsize) -> Self {
-        let owners = NonZeroUsize::new(OWNERS_MAX).expect("not zero");
+impl Deletion {
+    /// Whether this pod was created after the pod of `earlier` was deleted.
+    fn follows(&self, earlier: &Self) -> bool {
+        self.created_at > earlier.created_at && earlier.at.duration_since(self.created_at) <= CLOCK_SKEW
+    }
+}
+
+impl Default for Loops {
+    fn default() -> Self {
+        let capacity = NonZeroUsize::new(REMEMBERED_MAX).expect("not zero");
         Self {
-            recent: LruCache::new(owners),
-            excluded: LruCache::new(owners),
-            creations: CREATIONS.div_ceil(n_webhooks.get()).max(CREATIONS_MIN),
+            chains: LruCache::new(capacity),
+            excluded: LruCache::new(capacity),
         }
     }
+}
 
+impl Loops {
     /// Returns whether this owner's images are not rewritten at `now`.
-    pub(crate) fn is_excluded(&self, owned_pod: &OwnedPod, now: Instant) -> bool {
+    pub(crate) fn is_excluded(&self, owned_pod: &OwnedPod, now: Timestamp) -> bool {
         let since = self.excluded.peek(&owned_pod.owner);
-        since.is_some_and(|since| now.saturating_duration_since(*since) < EXCLUDED_FOR)
+        since.is_some_and(|since| now.duration_since(*since) < EXCLUDED_FOR)
     }
 
-    /// Records the creation of a pod with rewritten images. Returns `true` if its owner is excluded from now on.
-    pub(crate) fn record(&mut self, owned_pod: OwnedPod, now: Instant) -> bool {
+    /// Records the deletion of an unfinished pod with rewritten images. Returns `true` if its owner is excluded from now on.
+    pub(crate) fn record(&mut self, owned_pod: OwnedPod, deletion: Deletion) -> bool {
         let owner = owned_pod.owner.clone();
-        let named = owned_pod.named;
-        let creations = self.recent.get_or_insert_mut(owned_pod, VecDeque::new);
-        let is_burst = |last: &Instant| !named && now.saturating_duration_since(*last) < BURST;
-        if creations.back().is_some_and(is_burst) {
+        let chain = self.chains.get_or_insert_mut(owned_pod, VecDeque::new);
+        chain.retain(|earlier| deletion.at.duration_since(earlier.at) < WINDOW);
+        if chain.back().is_none_or(|earlier| deletion.follows(earlier)) {
+            chain.push_back(deletion);
+        }
+        if chain.len() < DELETIONS {
             return false;
         }
-        creations.retain(|at| now.saturating_duration_since(*at) < WINDOW);
-        creations.push_back(now);
-        if creations.len() < self.creations {
-            return false;
-        }
-        creations.clear();
-        self.excluded.put(owner, now);
+        chain.clear();
+        self.excluded.put(owner, deletion.at);
         true
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
-    fn pod(group: &str, kind: &str, name: Option<&str>) -> Pod {
-        serde_json::from_value(json!({
-            "metadata": {
-                "name": name,
-                "generateName": "x-",
-                "ownerReferences": [{
-                    "apiVersion": format!("{group}/v1"), "kind": kind, "name": "db", "uid": "u", "controller": true,
-                }],
-            },
-            "spec": {},
-        }))
-        .unwrap()
+    fn owned_by(group: &str, kind: &str, mut metadata: Value) -> Option<OwnedPod> {
+        metadata["ownerReferences"] =
+            json!([{"apiVersion": format!("{group}/v1"), "kind": kind, "name": "db", "uid": "u", "controller": true}]);
+        let pod = serde_json::from_value(json!({"metadata": metadata, "spec": {}})).unwrap();
+        OwnedPod::of(&pod, "default")
     }
 
-    fn owned_pod(name: Option<&str>) -> OwnedPod {
-        OwnedPod::of(&pod("db.example", "Cluster", name), "default").unwrap()
+    fn named(name: &str) -> OwnedPod {
+        owned_by("db.example", "Cluster", json!({"name": name})).unwrap()
     }
 
-    fn alone() -> Loops {
-        Loops::shared_by(NonZeroUsize::MIN)
+    fn generated(index: i64) -> OwnedPod {
+        let metadata = json!({"name": format!("db-{index}"), "generateName": "db-"});
+        owned_by("db.example", "Cluster", metadata).unwrap()
     }
 
-    fn created_every(loops: &mut Loops, owned_pod: &OwnedPod, seconds: u64, times: usize) -> bool {
-        let mut now = Instant::now();
-        let mut found = false;
-        for _ in 0..times {
-            now += Duration::from_secs(seconds);
-            found |= loops.record(owned_pod.clone(), now);
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    fn lived(created: i64, deleted: i64) -> Deletion {
+        Deletion {
+            created_at: at(created),
+            at: at(deleted),
         }
-        found
+    }
+
+    /// Returns after how many of fifty deletions a loop is found.
+    fn found_after(nth: impl Fn(i64) -> (OwnedPod, Deletion)) -> Option<i64> {
+        let mut loops = Loops::default();
+        (1..=50).find(|index| {
+            let (pod, deletion) = nth(*index);
+            loops.record(pod, deletion)
+        })
     }
 
     #[test]
-    fn recreating_the_same_pod_is_a_loop() {
-        let owned_pod = owned_pod(Some("db-1"));
-        assert!(!created_every(&mut alone(), &owned_pod, 20, CREATIONS - 1));
-        assert!(created_every(&mut alone(), &owned_pod, 20, CREATIONS));
-        assert!(created_every(&mut alone(), &owned_pod, 1, CREATIONS));
-        assert!(!created_every(&mut alone(), &owned_pod, 120, 50), "slow is not a loop");
-    }
-
-    #[test]
-    fn loop_is_detected_by_webhooks_that_share_the_reviews() {
-        for (n_webhooks, at_once, at_last) in [(1, 6, 6), (2, 3, 5), (3, 3, 7)] {
-            let n_webhooks = NonZeroUsize::new(n_webhooks).unwrap();
-            let found_after = |next: fn(usize, usize) -> usize| {
-                let mut webhooks: Vec<Loops> = (0..n_webhooks.get()).map(|_| Loops::shared_by(n_webhooks)).collect();
-                let began = Instant::now();
-                let times = (0..50_u32).map(|index| began + Duration::from_secs(20) * index);
-                let found = times.enumerate().find(|(index, now)| {
-                    webhooks[next(*index, n_webhooks.get())].record(owned_pod(Some("db-1")), *now)
-                });
-                found.map(|(index, _now)| index + 1)
-            };
-            assert_eq!(
-                found_after(|_index, _n| 0),
-                Some(at_once),
-                "the same webhook gets all reviews"
-            );
-            assert_eq!(
-                found_after(|index, n| index % n),
-                Some(at_last),
-                "webhooks get reviews in turn"
-            );
+    fn fast_and_slow_operators_are_found_whatever_they_name_their_pods() {
+        for pause in [1, 10, 95, 600] {
+            let life = |index| lived(index * pause, (index + 1) * pause);
+            assert_eq!(found_after(|index| (named("db-0"), life(index))), Some(4), "{pause}");
+            assert_eq!(found_after(|index| (generated(index), life(index))), Some(4), "{pause}");
         }
     }
 
     #[test]
-    fn all_pods_of_the_owner_are_excluded_for_a_while() {
-        let mut loops = alone();
-        let now = Instant::now();
-        for _ in 0..CREATIONS {
-            loops.record(owned_pod(Some("db-1")), now);
-        }
-        assert!(loops.is_excluded(&owned_pod(Some("db-2")), now + EXCLUDED_FOR / 2));
-        assert!(!loops.is_excluded(&owned_pod(Some("db-2")), now + EXCLUDED_FOR));
+    fn operator_is_found_although_the_clocks_differ() {
+        let life = |index: i64| lived(index * 60 - 4, (index + 1) * 60);
+        assert_eq!(found_after(|index| (named("db-0"), life(index))), Some(4));
     }
 
     #[test]
-    fn scaling_up_is_no_loop() {
-        let mut loops = alone();
-        let now = Instant::now();
-        assert!(!(0..500).any(|_| loops.record(owned_pod(None), now)));
-        assert!(!(0..500).any(|index| loops.record(owned_pod(Some(&format!("db-{index}"))), now)));
-        assert!(
-            created_every(&mut loops, &owned_pod(None), 10, CREATIONS),
-            "steady recreation is a loop"
-        );
+    fn rollouts_scale_downs_and_occasional_restarts_are_no_loop() {
+        let rollout = |index| (generated(index), lived(index * 10, 1000 + index * 30));
+        assert_eq!(found_after(rollout), None);
+        assert_eq!(found_after(|index| (generated(index), lived(0, 1))), None);
+        let tasks = |index| (named(&format!("task-{index}")), lived(index * 6, index * 6 + 5));
+        assert_eq!(found_after(tasks), None);
+        let half_hourly = |index: i64| (named("db-0"), lived(index * 1800, (index + 1) * 1800));
+        assert_eq!(found_after(half_hourly), None);
+    }
+
+    #[test]
+    fn all_pods_of_the_owner_are_excluded_for_an_hour() {
+        let mut loops = Loops::default();
+        for second in 0..4 {
+            loops.record(named("db-1"), lived(second, second));
+        }
+        assert!(loops.is_excluded(&named("db-2"), at(3600)));
+        assert!(!loops.is_excluded(&named("db-2"), at(3603)));
     }
 
     #[test]
     fn pods_of_kubernetes_controllers_and_bare_pods_are_not_counted() {
         for (group, kind) in [("apps", "ReplicaSet"), ("apps", "DaemonSet"), ("batch", "Job")] {
-            assert_eq!(OwnedPod::of(&pod(group, kind, Some("a")), "default"), None, "{kind}");
+            assert_eq!(owned_by(group, kind, json!({"name": "a"})), None, "{kind}");
         }
         let bare: Pod = serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": {}})).unwrap();
         assert_eq!(OwnedPod::of(&bare, "default"), None);
@@ -213,11 +201,10 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let mut loops = alone();
-        let now = Instant::now();
-        for index in 0..3 * OWNERS_MAX {
-            loops.record(owned_pod(Some(&format!("db-{index}"))), now);
+        let mut loops = Loops::default();
+        for index in 0..2 * REMEMBERED_MAX {
+            loops.record(named(&format!("db-{index}")), lived(0, 1));
         }
-        assert_eq!(loops.recent.len(), OWNERS_MAX);
+        assert_eq!(loops.chains.len(), REMEMBERED_MAX);
     }
 }

@@ -48,7 +48,7 @@ pub enum NotRewritten {
     NoProxy,
     /// Some node may have no ready proxy, and Kubernetes would not allow the original image to be restored there.
     NotEveryNode,
-    /// Another admission policy refuses the rewritten image; with its message.
+    /// No trial has shown that the cluster's other admission rules leave the rewritten pod intact; with the reason.
     ImagePolicy(String),
 }
 
@@ -169,7 +169,8 @@ impl fmt::Display for NotRewritten {
             }
             Self::ImagePolicy(words) => write!(
                 f,
-                "ImagePolicy: a policy of the cluster refuses it behind the proxy{}",
+                "ImagePolicy: other admission rules may break the rewritten pod; mirror mode would cache it without \
+                 rewriting{}",
                 in_parentheses(&printable(words))
             ),
         }

@@ -4,7 +4,9 @@
 //! them.
 
 use json_patch::Patch;
+use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use serde_json::error::Category;
 use serde_json::value::RawValue;
 
@@ -21,6 +23,16 @@ pub(crate) struct Review {
     pub uid: String,
     /// The pod; `None` if the object is not one that the webhook reviews.
     pub pod_request: Option<PodRequest>,
+    /// The pod, if the request deletes one that has neither finished nor been deleted before.
+    pub deleted: Option<DeletedPod>,
+}
+
+/// A pod that is being deleted.
+#[derive(Debug)]
+pub(crate) struct DeletedPod {
+    pub namespace: String,
+    pub pod: Pod,
+    pub created_at: Timestamp,
 }
 
 /// The part of a request that concerns the pod.
@@ -129,15 +141,37 @@ impl Review {
         let request = review.request.ok_or(ReviewError::NoRequest)?;
         Ok(Self {
             pod_request: request.pod_request(),
+            deleted: request.deleted(),
             uid: request.uid,
         })
     }
 }
 
 impl RawRequest<'_> {
-    fn pod_request(&self) -> Option<PodRequest> {
+    fn is_about_pod(&self) -> bool {
         let resource = &self.resource;
-        if !resource.group.is_empty() || resource.version != "v1" || resource.resource != "pods" {
+        resource.group.is_empty() && resource.version == "v1" && resource.resource == "pods"
+    }
+
+    fn deleted(&self) -> Option<DeletedPod> {
+        if !self.is_about_pod() || self.operation != "DELETE" || self.dry_run == Some(true) {
+            return None;
+        }
+        let object: Value = serde_json::from_str(self.old_object?.get()).ok()?;
+        let pod = Pod::deserialize(&object).ok()?;
+        let has_finished = matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        if has_finished || pod.metadata.deletion_timestamp.is_some() {
+            return None;
+        }
+        Some(DeletedPod {
+            namespace: self.namespace.clone().unwrap_or_default(),
+            pod,
+            created_at: object["metadata"]["creationTimestamp"].as_str()?.parse().ok()?,
+        })
+    }
+
+    fn pod_request(&self) -> Option<PodRequest> {
+        if !self.is_about_pod() {
             return None;
         }
         let old = || pod(self.old_object).map(Box::new);

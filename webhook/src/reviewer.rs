@@ -1,27 +1,29 @@
 //! Collects the input of [`rewrite`], and applies its decisions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use json_patch::Patch;
+use k8s_openapi::jiff::Timestamp;
+use oci::rewritten::split;
 use proto::pod::ANNOTATION_FALLBACK;
 use serde_json::value::RawValue;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cache_nodes::CacheNodes;
-use crate::image_policies::ImagePolicies;
-use crate::loops::{Loops, OwnedPod};
+use crate::loops::{Deletion, Loops, OwnedPod};
 use crate::metrics::{Metrics, Outcome};
 use crate::not_rewritten::NotRewritten;
 use crate::policy::may_fall_back;
 use crate::policy_file::CurrentPolicy;
 use crate::prefetched::Prefetched;
 use crate::proxy_coverage::ProxyCoverage;
-use crate::review::PodRequest;
-use crate::rewrite::{self, Admissions, Decision, Operation, Rewriting, Rules, Subject};
+use crate::review::{DeletedPod, PodRequest};
+use crate::rewrite::{self, Admissions, Decision, Rewriting, Rules, Subject};
 use crate::scope::Scope;
+use crate::trials::{Trial, Trials, is_trial};
 
 /// Timeout of one review. API servers wait for a webhook at least two seconds.
 pub(crate) const REVIEW_DEADLINE: Duration = Duration::from_millis(1700);
@@ -43,9 +45,9 @@ pub(crate) struct Reviewer {
     pub cache_nodes: Arc<CacheNodes>,
     /// The images that need no cache node; `None` without prefetching.
     pub prefetched: Option<watch::Receiver<Prefetched>>,
-    /// Tries rewritten images with other admission policies.
-    pub image_policies: ImagePolicies,
-    /// Counts the pods that owners recreate.
+    /// Tries rewritten pods with the other admission rules.
+    pub trials: Trials,
+    /// Counts the pods that owners replace.
     pub loops: Mutex<Loops>,
     /// The metrics of the webhook.
     pub metrics: Metrics,
@@ -77,7 +79,7 @@ impl Reviewer {
             dry_run,
             object,
         } = pod_request;
-        if ImagePolicies::is_trial(&pod, dry_run) {
+        if is_trial(&pod, dry_run) {
             return (Outcome::Untouched, Patch::default());
         }
         if scope == Scope::Fallback {
@@ -92,14 +94,13 @@ impl Reviewer {
             Scope::Whole => policy.scope(&pod, &namespace),
             Scope::BehindProxy | Scope::Fallback => scope,
         };
-        let owned_pod = OwnedPod::of(&pod, &namespace);
         let excluded = match scope {
             Scope::Whole | Scope::Fallback => policy
                 .pod_exclusion(&pod)
-                .or_else(|| self.excluded_for_loop(owned_pod.as_ref())),
+                .or_else(|| self.excluded_for_loop(&OwnedPod::of(&pod, &namespace)?)),
             Scope::BehindProxy => None,
         };
-        let mut subject = Subject {
+        let subject = Subject {
             pod,
             operation,
             scope,
@@ -111,16 +112,13 @@ impl Reviewer {
             proxies: *self.proxies.borrow(),
         };
         let admissions = self.admissions(&namespace, &subject, &rules, deadline).await;
-        let mut rewriting = rewrite::rewrite(&subject, &rules, &admissions);
-        let refusal = self
-            .policy_refusal(&namespace, &subject, &object, &rewriting, deadline)
-            .await;
-        if refusal.is_some() {
-            subject.excluded = refusal;
-            rewriting = rewrite::rewrite(&subject, &rules, &admissions);
-        }
+        let rewrite = |subject: &Subject| rewrite::rewrite(subject, &rules, &admissions);
+        let rewriting = self.tried(&namespace, &subject, &object, rewrite, deadline).await;
         if !dry_run {
-            self.record(&subject, &rewriting, owned_pod);
+            rewriting
+                .decisions
+                .iter()
+                .for_each(|decision| self.metrics.decided(decision));
         }
         tracing::debug!(namespace, pod = subject.pod.metadata.name, decisions = ?rewriting.decisions, "pod reviewed");
         let outcome = if rewriting.patch.0.is_empty() {
@@ -156,46 +154,53 @@ impl Reviewer {
         }
     }
 
-    /// Returns the refusal if another admission policy would refuse the rewritten pod.
-    async fn policy_refusal(
+    /// Returns the result of `rewrite` if it passes a trial. Otherwise the pod keeps its original images.
+    async fn tried(
         &self,
         namespace: &str,
         subject: &Subject,
         object: &RawValue,
-        rewriting: &Rewriting,
+        rewrite: impl Fn(&Subject) -> Rewriting,
         deadline: Instant,
-    ) -> Option<NotRewritten> {
-        let images = rewritten_names(subject, rewriting);
-        if images.is_empty() {
-            return None;
+    ) -> Rewriting {
+        let rewritten = rewrite(subject);
+        if !rewritten.decisions.contains(&Decision::Rewritten) {
+            return rewritten;
         }
-        if !matches!(subject.operation, Operation::Create) {
-            return self.image_policies.refusal_in(namespace).map(NotRewritten::ImagePolicy);
-        }
-        let (patch, deadline) = (&rewriting.patch, deadline - DECISION_TIME);
-        let refusal = self.image_policies.refusal(namespace, object, images, patch, deadline);
-        refusal.await.map(NotRewritten::ImagePolicy)
+        let left_alone = |objection| {
+            rewrite(&Subject {
+                excluded: Some(NotRewritten::ImagePolicy(objection)),
+                ..subject.clone()
+            })
+        };
+        let original = left_alone(String::new());
+        let Some(trial) = Trial::new(namespace, subject, object, [&original.patch, &rewritten.patch]) else {
+            return original;
+        };
+        let objection = self.trials.objection(trial, deadline - DECISION_TIME).await;
+        objection.map_or(rewritten, left_alone)
     }
 
-    fn excluded_for_loop(&self, owned_pod: Option<&OwnedPod>) -> Option<NotRewritten> {
-        let owned_pod = owned_pod?;
+    fn excluded_for_loop(&self, owned_pod: &OwnedPod) -> Option<NotRewritten> {
         let loops = self.loops.lock().unwrap_or_else(PoisonError::into_inner);
-        let excluded = loops.is_excluded(owned_pod, Instant::now());
+        let excluded = loops.is_excluded(owned_pod, Timestamp::now());
         excluded.then(|| NotRewritten::Loop(owned_pod.owner().to_owned()))
     }
 
-    fn record(&self, subject: &Subject, rewriting: &Rewriting, owned_pod: Option<OwnedPod>) {
-        for decision in &rewriting.decisions {
-            self.metrics.decided(decision);
-        }
-        let created = matches!(subject.operation, Operation::Create);
-        let rewritten = rewriting.decisions.contains(&Decision::Rewritten);
-        let Some(owned_pod) = owned_pod.filter(|_pod| created && rewritten) else {
+    /// Counts the deletion of an unfinished pod, if the pod is rewritten and its owner may be in a loop.
+    pub(crate) fn note_deletion(&self, deleted: &DeletedPod) {
+        let is_behind_proxy = |image| split(image).is_some_and(|(port, _)| port == self.proxy_port);
+        let is_rewritten = deleted.pod.images().iter().any(|image| is_behind_proxy(image.image));
+        let (true, Some(owned_pod)) = (is_rewritten, OwnedPod::of(&deleted.pod, &deleted.namespace)) else {
             return;
         };
         let owner = owned_pod.owner().to_owned();
+        let deletion = Deletion {
+            created_at: deleted.created_at,
+            at: Timestamp::now(),
+        };
         let mut loops = self.loops.lock().unwrap_or_else(PoisonError::into_inner);
-        if loops.record(owned_pod, Instant::now()) {
+        if loops.record(owned_pod, deletion) {
             drop(loops);
             self.metrics.loop_found();
             tracing::warn!(
@@ -206,38 +211,5 @@ impl Reviewer {
     }
 }
 
-/// Returns the names of the rewritten images, as their user wrote them.
-fn rewritten_names(subject: &Subject, rewriting: &Rewriting) -> BTreeSet<String> {
-    let images = subject.pod.images().into_iter().zip(&rewriting.decisions);
-    let rewritten = images.filter(|(_, decision)| **decision == Decision::Rewritten);
-    rewritten
-        .map(|(pod_image, _)| name_of(pod_image.image).to_owned())
-        .collect()
-}
-
-/// Returns the name of an image without its tag and digest.
-fn name_of(image: &str) -> &str {
-    let name = image.split('@').next().unwrap_or(image);
-    let last = name.rfind('/').map_or(0, |slash| slash + 1);
-    name[last..].find(':').map_or(name, |colon| &name[..last + colon])
-}
-
 /// The reviewer, shared by all connections.
 pub(crate) type SharedReviewer = Arc<Reviewer>;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn image_name_has_neither_tag_nor_digest() {
-        for (image, name) in [
-            ("nginx", "nginx"),
-            ("nginx:1.27@sha256:aa", "nginx"),
-            ("reg.io:5000/team/app:1", "reg.io:5000/team/app"),
-            ("reg.io:5000/team/app", "reg.io:5000/team/app"),
-        ] {
-            assert_eq!(name_of(image), name);
-        }
-    }
-}

@@ -116,7 +116,7 @@ pub fn references(subject: &Subject, rules: &Rules) -> Vec<String> {
     let references: BTreeSet<String> = prechecks
         .flat_map(|precheck| match precheck {
             Precheck::Ask(candidates) => candidates,
-            Precheck::Left | Precheck::Keep { .. } => Vec::new(),
+            Precheck::Left | Precheck::Unchanged(_) | Precheck::Keep { .. } => Vec::new(),
         })
         .map(|candidate| candidate.canonical)
         .collect();
@@ -166,6 +166,10 @@ fn verdict(pod_image: &PodImage<'_>, precheck: Precheck, admissions: &Admissions
     };
     match precheck {
         Precheck::Left => left,
+        Precheck::Unchanged(image) => Verdict {
+            image: Some(image),
+            ..left
+        },
         Precheck::Keep { image, why } => not_rewritten(pod_image, image, why),
         Precheck::Ask(candidates) => match first_admitted(candidates, admissions) {
             Ok(_) if scope == Scope::BehindProxy => left,

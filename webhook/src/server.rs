@@ -172,6 +172,9 @@ async fn review(reviews: &Reviews, scope: Scope, request: Request) -> Response {
     };
     match Review::parse(&body) {
         Ok(review) => {
+            if let Some(deleted) = &review.deleted {
+                reviews.reviewer.note_deletion(deleted);
+            }
             let patch = reviews.reviewer.review(review.pod_request, scope, deadline).await;
             let json = [(header::CONTENT_TYPE, "application/json")];
             (json, answer(&review.uid, &patch)).into_response()

@@ -27,7 +27,7 @@ rules: []
 rules:
   - apiGroups: [""]
     apiVersions: [v1]
-    operations: [CREATE, UPDATE]
+    operations: [CREATE, UPDATE{{ if .seesDeletions }}, DELETE{{ end }}]
     resources: [pods]
     scope: Namespaced
   - apiGroups: [""]
@@ -45,6 +45,9 @@ namespaceSelector:
     - key: kubernetes.io/metadata.name
       operator: NotIn
       values: {{ .ignored }}
+    - key: kube-image-keeper.enix.io/image-caching-policy
+      operator: NotIn
+      values: [ignore]
     {{- /* AKS requires every webhook to exclude the namespaces that it manages itself. */}}
     - key: control-plane
       operator: NotIn
@@ -66,11 +69,16 @@ objectSelector:
     {{- end }}
 {{- end -}}
 
+{{- /* A deletion has no object. The webhook needs it only to find operators that keep replacing their pods. */}}
 {{- define "kuik.webhookConditions" -}}
 - name: not-a-static-pod
-  expression: "!has(object.metadata.annotations) || !('kubernetes.io/config.mirror' in object.metadata.annotations)"
+  expression: "request.operation == 'DELETE' || !has(object.metadata.annotations) || !('kubernetes.io/config.mirror' in object.metadata.annotations)"
 - name: not-going
-  expression: "!has(object.metadata.deletionTimestamp)"
+  expression: "!has((request.operation == 'DELETE' ? oldObject : object).metadata.deletionTimestamp)"
+- name: deleted-by-an-operator
+  expression: >-
+    request.operation != 'DELETE' || has(oldObject.metadata.ownerReferences) &&
+    oldObject.metadata.ownerReferences.exists(o, !o.apiVersion.startsWith('apps/') && !o.apiVersion.startsWith('batch/'))
 {{- end -}}
 
 {{- /* True if any image of the pod names the proxies' port, whatever address of the node it has. */}}
@@ -115,7 +123,7 @@ webhooks:
           {{- include "kuik.namesTheProxy" . | nindent 10 }}
     {{- end }}
   - name: pods.kuik.enix.io
-    {{- include "kuik.webhookCall" (dict "root" . "path" "/mutate-core-v1-pod" "isIdle" (not (include "kuik.rewrites" .))) | nindent 4 }}
+    {{- include "kuik.webhookCall" (dict "root" . "path" "/mutate-core-v1-pod" "seesDeletions" true "isIdle" (not (include "kuik.rewrites" .))) | nindent 4 }}
     reinvocationPolicy: IfNeeded
     {{- include "kuik.webhookSelectors" (dict "root" . "ignored" (include "kuik.ignoredNamespaces" .)) | nindent 4 }}
     {{- if semverCompare ">=1.30-0" (include "kuik.kubeVersion" .) }}

@@ -35,6 +35,10 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list, watch]
+  {{- /* The namespaces that have opted out with a label. */}}
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [list, watch]
   {{- /* To name the machine of a volume that cannot follow its cache node. */}}
   - apiGroups: [""]
     resources: [persistentvolumes]
@@ -124,7 +128,7 @@ rules:
       - kuik-data-{{ $fullname }}-registry-{{ . }}
       {{- end }}
     verbs: [get{{ if .Values.registry.persistence.replaceLost }}, delete{{ end }}]
-  {{- if .Values.registry.persistence.replaceLost }}
+  {{- /* Also cache nodes that never started, and so keep an upgrade from repairing the install. */}}
   - apiGroups: [""]
     resources: [pods]
     resourceNames:
@@ -132,7 +136,6 @@ rules:
       - {{ $fullname }}-registry-{{ . }}
       {{- end }}
     verbs: [delete]
-  {{- end }}
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
@@ -227,10 +230,13 @@ rules:
     verbs: [list, watch]
   {{- end }}
   {{- if $triesPods }}
-  {{- /* Used only for dry runs, to find out whether an admission policy rejects rewritten images. The webhook can change any new pod anyway. */}}
+  {{- /* For the dry runs that try a rewritten pod with the other admission rules. webhook-dry-runs.yaml forbids real changes. */}}
   - apiGroups: [""]
     resources: [pods]
-    verbs: [create]
+    verbs: [create, update]
+  - apiGroups: [""]
+    resources: [pods/ephemeralcontainers]
+    verbs: [update]
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

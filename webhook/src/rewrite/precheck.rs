@@ -15,6 +15,8 @@ use crate::scope::Scope;
 pub(super) enum Precheck {
     /// The operation does not concern the image.
     Left,
+    /// An update repeats the original reference of an image that cannot change, which keeps this rewritten reference.
+    Unchanged(String),
     /// The image is not rewritten; `image` is its reference after the review.
     Keep { image: String, why: NotRewritten },
     /// The image is rewritten if the cache nodes admit it. There is at least one candidate, the most likely first. If
@@ -36,6 +38,9 @@ pub(super) struct Candidate {
 
 /// Checks an image by the rules.
 pub(super) fn check(subject: &Subject, pod_image: &PodImage<'_>, rules: &Rules) -> Precheck {
+    if let Some(rewritten) = repeated_original(subject, pod_image) {
+        return Precheck::Unchanged(rewritten.to_owned());
+    }
     if !is_affected(subject, pod_image, rules.proxy_port) {
         return Precheck::Left;
     }
@@ -101,6 +106,18 @@ fn is_affected(subject: &Subject, pod_image: &PodImage<'_>, proxy_port: u16) -> 
     let requested_now = requested && !asks_for_rewriting(old);
     let old_port = port.is_some_and(|port| port != proxy_port) && is_ours(&subject.pod, pod_image);
     requested && (changed || requested_now || (old_port && !subject.pod.has_pulled(pod_image)))
+}
+
+/// Returns the rewritten reference of an image volume if an update names its original again, as a second `kubectl apply`
+/// does. The API server would refuse that as a change of the volume.
+fn repeated_original<'pod>(subject: &'pod Subject, pod_image: &PodImage<'_>) -> Option<&'pod str> {
+    let (Operation::Update { old }, ImageField::Volume) = (&subject.operation, pod_image.field) else {
+        return None;
+    };
+    let (original, rewritten) = (annotated_original(old, pod_image)?, old.image_of(pod_image)?);
+    // The webhook appends the digest of a frozen tag.
+    let is_repeated = original == pod_image.image || original.split('@').next() == Some(pod_image.image);
+    (is_repeated && rewritten::became(original, rewritten)).then_some(rewritten)
 }
 
 /// Returns whether the API server accepts a new image for a running pod.

@@ -538,3 +538,17 @@ fn patch_is_minimal_and_escapes_names() {
     ]);
     assert_eq!(serde_json::to_value(patch).unwrap(), expected);
 }
+
+#[test]
+fn second_apply_keeps_the_rewritten_image_volume() {
+    let mut applied = pod("nginx");
+    applied["spec"]["volumes"] = json!([{"name": "data", "image": {"reference": "ghcr.io/d/e:2"}}]);
+    let running = created(&applied);
+    let mut again = running.clone();
+    again["spec"] = applied["spec"].clone();
+    assert_eq!(updated(&running, &again), running);
+
+    again["spec"]["volumes"][0]["image"]["reference"] = json!("ghcr.io/d/e:3");
+    let changed = updated(&running, &again);
+    assert_eq!(changed["spec"]["volumes"][0]["image"]["reference"], "ghcr.io/d/e:3");
+}

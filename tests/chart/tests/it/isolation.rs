@@ -154,6 +154,7 @@ fn controllers_have_only_the_permissions_they_need() {
             .join(",")
     };
     let claims = format!("kuik-system /persistentvolumeclaims {}: get", cache_nodes("kuik-data-"));
+    let pods = format!("kuik-system /pods {}: delete", cache_nodes(""));
     let expected = [
         "* /pods : get,list,watch,patch",
         "* /serviceaccounts : get",
@@ -164,6 +165,7 @@ fn controllers_have_only_the_permissions_they_need() {
         "* batch/cronjobs : list,watch",
         "* batch/jobs : list,watch",
         "* /nodes : list,watch",
+        "* /namespaces : list,watch",
         "* /persistentvolumes : get",
         "* events.k8s.io/events : get,create,patch",
         "* kuik.enix.io/cachedimages : get,list,watch,create,patch",
@@ -180,6 +182,7 @@ fn controllers_have_only_the_permissions_they_need() {
         "kuik-system /pods F-test: delete",
         "kuik-system /pods/status : patch",
         &claims,
+        &pods,
         "kuik-system /secrets : create",
         "kuik-system /secrets F-kek: get",
         "kuik-system /secrets F-ca,F-registry-tls,F-webhook-tls: get,update,delete",
@@ -197,16 +200,13 @@ fn controllers_have_only_the_permissions_they_need() {
         "without pull secrets, only one permission must be missing"
     );
 
-    // Objects of the cache nodes can only be deleted if the controllers should do that.
+    // Claims of the cache nodes can only be deleted if the controllers should do that.
     let replacing = chart.clone().set("registry.persistence.replaceLost=true").render();
     let rules = printed(&rules_of(&replacing, account));
-    let added = [
-        format!(
-            "kuik-system /persistentvolumeclaims {}: get,delete",
-            cache_nodes("kuik-data-")
-        ),
-        format!("kuik-system /pods {}: delete", cache_nodes("")),
-    ];
+    let added = [format!(
+        "kuik-system /persistentvolumeclaims {}: get,delete",
+        cache_nodes("kuik-data-")
+    )];
     assert_eq!(rules.difference(&expected).cloned().collect::<Vec<_>>(), added);
 
     let rules = printed(&rules_of(&chart.clone().set("prefetch.enabled=true").render(), account));
@@ -259,16 +259,46 @@ fn proxies_and_cache_nodes_have_no_rights_and_no_token() {
 
 #[test]
 #[ignore = "needs Helm"]
-fn webhook_may_only_watch_one_daemonset_and_create_pods() {
+fn webhook_may_only_watch_one_daemonset_and_try_pods() {
     let chart = chart();
     let rules = |chart: Chart| rules_of(&chart.render(), "kuik-kube-image-keeper-webhook");
     let daemon_set = json!({
         "apiGroups": ["apps"], "resources": ["daemonsets"], "resourceNames": ["kuik-kube-image-keeper-proxy"], "verbs": ["list", "watch"],
     });
     let daemon_set = ("kuik-system-proxy".to_owned(), daemon_set);
-    let trials = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["create"]});
-    assert_eq!(rules(chart.clone()), [("*".to_owned(), trials), daemon_set.clone()]);
+    let [pods, ephemeral] = [
+        ("pods", json!(["create", "update"])),
+        ("pods/ephemeralcontainers", json!(["update"])),
+    ]
+    .map(|(resource, verbs)| {
+        (
+            "*".to_owned(),
+            json!({"apiGroups": [""], "resources": [resource], "verbs": verbs}),
+        )
+    });
+    assert_eq!(rules(chart.clone()), [pods, ephemeral, daemon_set.clone()]);
     assert_eq!(rules(chart.set("rbac.imagePolicies=false")), [daemon_set]);
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn policy_limits_only_the_webhooks_own_account_to_dry_runs() {
+    let chart = chart().with_api("admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy");
+    let policies = |values: &str| {
+        chart
+            .clone()
+            .set(values)
+            .render()
+            .of("ValidatingAdmissionPolicy")
+            .count()
+    };
+    assert_eq!(policies("rbac.imagePolicies=true"), 1);
+    assert_eq!(policies("rbac.imagePolicies=false"), 0);
+    assert_eq!(
+        policies("serviceAccount.name=shared,webhook.serviceAccount.name=shared"),
+        0
+    );
+    assert_eq!(policies("webhook.serviceAccount.create=false"), 0);
 }
 
 #[test]

@@ -45,10 +45,12 @@ fn pods_are_created_while_the_webhook_is_down() {
         let rules: Vec<Value> = rules
             .map(|rule| json!([rule["resources"], rule["operations"]]))
             .collect();
+        let mut operations = vec!["CREATE", "UPDATE"];
+        operations.extend((webhook["name"] == "pods.kuik.enix.io").then_some("DELETE"));
         assert_eq!(
             rules,
             [
-                json!([["pods"], ["CREATE", "UPDATE"]]),
+                json!([["pods"], operations]),
                 json!([["pods/ephemeralcontainers"], ["UPDATE"]])
             ]
         );
@@ -164,7 +166,11 @@ fn aks_does_not_change_the_selectors() {
         expressions.map(|one| one["key"].clone()).collect::<Vec<_>>()
     };
     let name = "kubernetes.io/metadata.name";
-    assert_eq!(keys(&pods), [name, "control-plane", "kubernetes.azure.com/managedby"]);
+    let opt_out = "kube-image-keeper.enix.io/image-caching-policy";
+    assert_eq!(
+        keys(&pods),
+        [name, opt_out, "control-plane", "kubernetes.azure.com/managedby"]
+    );
     // Permission to label a namespace must not give access to cached private images.
     assert_eq!(keys(&behind_proxy), [name]);
 }

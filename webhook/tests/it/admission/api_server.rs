@@ -143,6 +143,7 @@ async fn api_server_accepts_the_patches() {
     policy_against_rewritten_images_refuses_no_pod(&client).await;
     let name = all_images_of_a_created_pod_are_rewritten(&pods).await;
     changed_image_is_rewritten_but_not_for_a_changed_label(&pods, &name).await;
+    original_image_volume_can_be_applied_again(&pods, &name).await;
     ephemeral_container_is_rewritten(&pods, &name).await;
     rewriting_stops_without_proxies_but_not_without_an_api_server(&mut control_plane, &webhook).await;
 }
@@ -257,6 +258,13 @@ async fn changed_image_is_rewritten_but_not_for_a_changed_label(pods: &Api<Pod>,
     );
 }
 
+async fn original_image_volume_can_be_applied_again(pods: &Api<Pod>, name: &str) {
+    let before = stored(pods, name).await;
+    let volumes = Patch::Strategic(json!({"spec": {"volumes": pod(name)["spec"]["volumes"]}}));
+    pods.patch(name, &PatchParams::default(), &volumes).await.unwrap();
+    assert_eq!(stored(pods, name).await["spec"], before["spec"]);
+}
+
 async fn ephemeral_container_is_rewritten(pods: &Api<Pod>, name: &str) {
     let web = changed(async |attempt| {
         let debug = json!({"name": format!("debug-{attempt}"), "image": "busybox:1"});
@@ -277,14 +285,20 @@ async fn rewriting_stops_without_proxies_but_not_without_an_api_server(
 ) {
     let client = control_plane.client.clone();
     let simple = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "app", "image": "nginx"}]}});
+    assert_eq!(
+        image(&webhook.create("default", &simple).await.0),
+        "localhost:7439/nginx"
+    );
     control_plane.kill_apiserver();
     tokio::time::sleep(Duration::from_secs(3)).await;
     let (created, _took) = webhook.create("default", &simple).await;
     assert_eq!(
         image(&created),
         "localhost:7439/nginx",
-        "the last state of the proxies stays"
+        "the last state of the proxies and the last trial apply"
     );
+    let (untried, _took) = webhook.create("strict", &simple).await;
+    assert_eq!(reason(&untried).as_deref(), Some("ImagePolicy"));
 
     control_plane.restart_apiserver().await;
     let daemonsets: Api<DaemonSet> = Api::namespaced(client, "kuik-proxy");

@@ -255,6 +255,13 @@ impl Webhook {
             .0
     }
 
+    /// Reports the deletion of a pod.
+    pub async fn delete(&self, namespace: &str, pod: &Value) {
+        let deletion = json!({"operation": "DELETE", "object": null, "oldObject": pod});
+        self.review("/mutate-core-v1-pod?timeout=5s", namespace, pod, deletion)
+            .await;
+    }
+
     async fn create_once(&self, path: &str, namespace: &str, pod: &Value) -> (Value, Duration) {
         self.review(path, namespace, pod, json!({})).await
     }

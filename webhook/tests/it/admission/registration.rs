@@ -6,7 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::Client;
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 use testkit::eventually;
 use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
@@ -85,6 +85,8 @@ async fn opted_out_pods_get_no_private_image_and_stay_unchanged() {
         )
         .await;
     }
+    let tenant = json!({"metadata": {"name": "tenant", "labels": opted_out()}});
+    create(&Api::<Namespace>::all(client.clone()), tenant).await;
     register(&client, &webhook, registration).await;
     eventually(Duration::from_secs(10), "the webhook to be called", async || {
         let written = tried(&client, "default", &pod("web", &json!({}), "nginx")).await;
@@ -93,7 +95,12 @@ async fn opted_out_pods_get_no_private_image_and_stay_unchanged() {
     .await;
 
     let games = json!({"team": "games"});
-    for (namespace, labels) in [("default", opted_out()), ("default", games), ("batch", json!({}))] {
+    for (namespace, labels) in [
+        ("default", opted_out()),
+        ("default", games),
+        ("batch", json!({})),
+        ("tenant", json!({})),
+    ] {
         for private in [
             PRIVATE,
             "127.0.0.1:7439/quay.io/private:1",
@@ -116,6 +123,21 @@ async fn opted_out_pods_get_no_private_image_and_stay_unchanged() {
     let own = tried(&client, "kuik", &pod("registry-0", &json!({}), PRIVATE)).await;
     assert_eq!(image(&own), PRIVATE, "pods of kuik do not wait for its webhook");
     images_set_by_an_update_are_restored(&client).await;
+    operator_that_keeps_replacing_its_pod_is_found(&client).await;
+}
+
+async fn operator_that_keeps_replacing_its_pod_is_found(client: &Client) {
+    let pods: Api<Pod> = Api::default_namespaced(client.clone());
+    pods.delete("later", &DeleteParams::default()).await.unwrap();
+    let mut owned = pod("db-0", &json!({}), "postgres:17");
+    owned["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "db.example/v1", "kind": "Cluster", "name": "db", "uid": "u", "controller": true}]);
+    eventually(Duration::from_secs(30), "the loop to be found", async || {
+        let created = serde_json::to_value(create(&pods, owned.clone()).await).unwrap();
+        pods.delete("db-0", &DeleteParams::default()).await.unwrap();
+        reason(&created).filter(|reason| reason == "Loop")
+    })
+    .await;
 }
 
 async fn images_set_by_an_update_are_restored(client: &Client) {

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use daemon::shutdown::{Cause, GRACE_DEFAULT};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 use testkit::eventually;
 use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
 use webhook::ProxyCoverage;
 
-use crate::admission::harness::{Webhook, configured, image, pod, reason, start, webhook};
+use crate::admission::harness::{configured, image, pod, reason, start, webhook};
 
 #[tokio::test]
 async fn pod_is_rewritten_and_otherwise_unchanged() {
@@ -171,38 +172,40 @@ async fn not_ready_without_a_certificate() {
     assert!(webhook.connect().await.is_ok());
 }
 
-/// Creates a pod repeatedly, like an operator that deletes it each time. Returns after how many creations its image is
-/// no longer rewritten.
-async fn creations_until_excluded(webhook: &Webhook) -> Option<usize> {
+/// Creates the pods of an operator, and deletes each one in `phase` if that is given. Returns how many pods are rewritten
+/// before the first that is not.
+async fn rewritten_until_excluded(phase: Option<&str>) -> Option<i64> {
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
+    let webhook = webhook(&[&node]).await;
     let mut pod = pod("postgres:17");
-    pod["metadata"] = json!({
-        "name": "db-1",
-        "ownerReferences": [
-            {"apiVersion": "db.example/v1", "kind": "Cluster", "name": "db", "uid": "u", "controller": true},
-        ],
-    });
-    for attempt in 0..20 {
-        let (created, _took) = webhook.create("default", &pod).await;
+    pod["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "db.example/v1", "kind": "Cluster", "name": "db", "uid": "u", "controller": true}]);
+    for index in 0..12 {
+        let (mut created, _took) = webhook.create("default", &pod).await;
         if image(&created) == "postgres:17" {
             assert_eq!(reason(&created).as_deref(), Some("Loop"));
-            return Some(attempt);
+            return Some(index);
+        }
+        if let Some(phase) = phase {
+            // The API server's times have whole seconds, and the test does not wait for the next one.
+            let created_at = Timestamp::now() + SignedDuration::from_secs(index);
+            created["metadata"]["creationTimestamp"] = json!(created_at.to_string());
+            created["status"] = json!({"phase": phase});
+            webhook.delete("default", &created).await;
         }
     }
     None
 }
 
 #[tokio::test]
-async fn repeatedly_recreated_pod_is_not_rewritten() {
-    let node = FakeCacheNode::start(Behaviour::Answers).await;
-    let webhook = webhook(&[&node]).await;
-    assert_eq!(creations_until_excluded(&webhook).await, Some(6));
+async fn operator_that_keeps_replacing_its_pod_gets_the_original_image() {
+    assert_eq!(rewritten_until_excluded(Some("Running")).await, Some(4));
 }
 
 #[tokio::test]
-async fn replicas_lowers_the_threshold_for_loops() {
-    let node = FakeCacheNode::start(Behaviour::Answers).await;
-    let webhook = configured("replicas = 2", &node).await;
-    assert_eq!(creations_until_excluded(&webhook).await, Some(3));
+async fn ci_runner_that_creates_many_pods_is_no_loop() {
+    assert_eq!(rewritten_until_excluded(None).await, None);
+    assert_eq!(rewritten_until_excluded(Some("Succeeded")).await, None);
 }
 
 #[tokio::test]
