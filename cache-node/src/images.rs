@@ -11,4 +11,5 @@ pub(crate) mod gc;
 pub(crate) mod history;
 pub(crate) mod merge;
 pub(crate) mod regular_checks;
+pub(crate) mod stale_tags;
 pub(crate) mod versions;

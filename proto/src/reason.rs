@@ -29,6 +29,8 @@ pub enum Reason {
     ProxyUnusable,
     /// The check of an image has outlasted a call, and continues.
     StillChecking,
+    /// An image cannot be served, because only the object store has some of its blobs, and the object store is down.
+    ObjectStoreDown,
 }
 
 /// Each reason with the words by which versions before 0.4.0 express it. Those versions send no codes, and their messages
@@ -71,6 +73,7 @@ impl Reason {
             Self::OnlyForPulls => "[OnlyForPulls]",
             Self::ProxyUnusable => "[ProxyUnusable]",
             Self::StillChecking => "[StillChecking]",
+            Self::ObjectStoreDown => "[ObjectStoreDown]",
         }
     }
 }

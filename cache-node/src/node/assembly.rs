@@ -35,6 +35,7 @@ use crate::images::desired::status_log::ImageStatusLog;
 use crate::images::gc::collector::{Collector, CollectorParts};
 use crate::images::gc::usage_log::{UsageLog, UsageRecorder};
 use crate::images::regular_checks::RegularChecks;
+use crate::images::stale_tags::StaleTags;
 use crate::load::Loads;
 use crate::object_store::{self, ObjectParts};
 use crate::object_store_client::Bucket;
@@ -172,7 +173,13 @@ impl Domain {
         if let Some(interval) = config.freshness.check_interval() {
             base.workers.start(RegularChecks::new(&source_checks(base), interval));
         }
-        let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
+        base.workers.start(StaleTags {
+            metadata: base.metadata.clone(),
+            sources: Arc::clone(&base.sources),
+            tags: Arc::clone(&tags),
+        });
+        let bucket = bucket.map(|(bucket, _read_times)| bucket);
+        let status_log = start_desired(base, (&blobs, bucket.clone()), &manifests, &tags, completion);
         let is_on_one_machine = config.listen.registry.ip().is_loopback();
         let swarms = Arc::new(Swarms::new(Arc::clone(&blobs), is_on_one_machine, base.tasks.clone()));
         let balancer = Balancer::start(base.peers.clone(), Arc::clone(&blobs), &base.workers);
@@ -183,7 +190,7 @@ impl Domain {
             blobs: Arc::clone(&blobs),
             manifests: Arc::clone(&manifests),
             store: Arc::clone(&store),
-            bucket: bucket.map(|(bucket, _)| bucket),
+            bucket,
             generations,
             provenance: Arc::clone(&provenance),
             client: base.sources.client().clone(),
@@ -407,7 +414,7 @@ fn tags(
 /// Starts the tasks that fetch desired images. They report the state of each image in the returned log.
 fn start_desired(
     base: &Base,
-    blobs: &Arc<Blobs>,
+    (blobs, bucket): (&Arc<Blobs>, Option<Arc<Bucket>>),
     manifests: &Arc<Manifests>,
     tags: &Arc<Tags>,
     completion: CompletionQueue,
@@ -432,6 +439,7 @@ fn start_desired(
         proposals: base.proposals.clone(),
         hosts: Arc::clone(&base.hosts),
         sources: Arc::clone(&base.sources),
+        bucket,
         filler,
         status_log: Arc::clone(&status_log),
     };

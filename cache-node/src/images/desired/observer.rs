@@ -9,7 +9,7 @@
 //! |---|---|
 //! | the image's own record, its tag, whether it is an only copy, its repository's readers and rules | changes of the state |
 //! | the manifests and blobs that it needs | changes of the records that were read for it ([`noted_reads`](super::noted_reads)) |
-//! | platforms, replica count, configured registries, its owner, failures of its source | a comparison in each round |
+//! | platforms, replica count, configured registries, its owner, failures of its source or of the object store | a comparison in each round |
 //! | the replicas of its blobs | results of the [`ReplicaCounter`] |
 //!
 //! Fetches, the backoff after their errors, known hosts and links of repositories are not followed. They matter only
@@ -20,12 +20,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::policy_timer::scaled;
 use meta::{Read, ReadError, Visibility, view};
 use oci::{Digest, ImageReference};
 use proto::v1::{ImagePhase, ImageState};
 use raft::{ChangeFollower, Changes, MetaHandle};
 use tokio::task::yield_now;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::assess::{Assessment, RequiredBlob};
 use super::filler::Filler;
@@ -36,6 +37,7 @@ use super::state::{Facts, image_state};
 use super::status_inputs::StatusInputs;
 use super::status_log::ImageStatusLog;
 use crate::access::hosts::{HostsWithPort, PathMeaning};
+use crate::object_store_client::Bucket;
 use crate::peers::{Owner, Peers};
 use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
@@ -48,6 +50,9 @@ const DEBOUNCE: Duration = Duration::from_millis(200);
 const DESIRED_PAGE: usize = 1000;
 /// Maximum number of grants per repository whose changes are detected.
 const GRANTS_MAX: usize = 64;
+/// How long the object store must fail before the status of images shows it. One failed request should not change every
+/// CachedImage twice.
+const STORE_DOWN_AFTER: Duration = Duration::from_secs(15);
 
 /// Dependencies of the observer.
 pub(crate) struct ObserverParts {
@@ -58,6 +63,7 @@ pub(crate) struct ObserverParts {
     /// Learns the hosts of images that were fetched.
     pub hosts: Arc<HostsWithPort>,
     pub sources: Arc<Sources>,
+    pub bucket: Option<Arc<Bucket>>,
     pub filler: Filler,
     pub status_log: Arc<ImageStatusLog>,
 }
@@ -77,6 +83,7 @@ pub(crate) fn start(parts: ObserverParts, workers: &Workers) {
         counter,
         images: DesiredImages::default(),
         status_inputs: StatusInputs::default(),
+        store_fails_since: None,
     });
 }
 
@@ -89,6 +96,7 @@ struct Observer {
     images: DesiredImages,
     /// The status inputs of the last round.
     status_inputs: StatusInputs,
+    store_fails_since: Option<Instant>,
 }
 
 impl Worker for Observer {
@@ -171,10 +179,22 @@ impl Observer {
         }
     }
 
+    fn is_store_down(&mut self) -> bool {
+        let fails = self
+            .parts
+            .bucket
+            .as_ref()
+            .is_some_and(|bucket| !bucket.health.can_supply());
+        self.store_fails_since = fails.then(|| self.store_fails_since.unwrap_or_else(Instant::now));
+        self.store_fails_since
+            .is_some_and(|since| since.elapsed() >= scaled(STORE_DOWN_AFTER))
+    }
+
     fn update_images(&mut self) -> Result<(), ReadError> {
+        let is_store_down = self.is_store_down();
         let state = self.parts.metadata.local();
         let (nodes, sources) = (self.parts.peers.view(), self.parts.sources.client());
-        let status_inputs = StatusInputs::read(&state, &nodes, sources)?;
+        let status_inputs = StatusInputs::read(&state, &nodes, sources, is_store_down)?;
         let is_own = |name: &str| nodes.owner(name) == Owner::ThisNode;
         status_inputs.compare(&self.status_inputs, &mut self.images, is_own);
         self.status_inputs = status_inputs;
@@ -209,7 +229,8 @@ impl Observer {
         let (reference, record) = (&image.reference, &image.record);
         let recorded = RecordedImage::read(state, reference, &self.status_inputs.platforms)?;
         let (is_outdated, visibility) = (recorded.is_outdated(), recorded.visibility);
-        let blobs = blobs_of(reference, &recorded.served);
+        let is_store_down = self.status_inputs.is_store_down;
+        let blobs = blobs_of(reference, &recorded.served, is_store_down);
         let recorded = recorded.without_lost_blobs(|digest| self.counter.is_lost(digest));
         let (target, served) = (&recorded.target, &recorded.served);
         let is_own = self.parts.peers.view().owner(name) == Owner::ThisNode;
@@ -233,7 +254,7 @@ impl Observer {
         let in_store = served
             .blobs
             .values()
-            .filter(|blob| blob.has_object)
+            .filter(|blob| blob.has_object && !is_store_down)
             .map(|_| copies_wanted);
         let copies = blobs
             .iter()
@@ -249,6 +270,9 @@ impl Observer {
             in_flight,
             copies: copies.unwrap_or(0),
             copies_wanted,
+            needs_failing_store: blobs
+                .iter()
+                .any(|blob| blob.has_object && self.counter.is_lost(&blob.digest)),
             private: matches!(visibility, Some(Visibility::Private { .. })),
             only_copy: recorded.only_copy,
             source_error: self.parts.sources.client().last_failure(&reference.repository),
@@ -265,9 +289,9 @@ impl Observer {
     }
 }
 
-/// Returns the blobs whose replicas are counted: the present blobs of a complete image that are not in the object
-/// store.
-fn blobs_of(reference: &ImageReference, assessment: &Assessment) -> Vec<DesiredBlob> {
+/// Returns the blobs whose replicas are counted: the present blobs of a complete image that the object store
+/// cannot supply.
+fn blobs_of(reference: &ImageReference, assessment: &Assessment, is_store_down: bool) -> Vec<DesiredBlob> {
     if !assessment.is_complete {
         return Vec::new();
     }
@@ -275,7 +299,8 @@ fn blobs_of(reference: &ImageReference, assessment: &Assessment) -> Vec<DesiredB
         Some(DesiredBlob {
             digest: digest.clone(),
             size_bytes: blob.size_bytes,
-            generation: blob.present.filter(|_| !blob.has_object)?,
+            generation: blob.present.filter(|_| !blob.has_object || is_store_down)?,
+            has_object: blob.has_object,
             repository: reference.repository.clone(),
         })
     };

@@ -49,6 +49,8 @@ pub(super) struct DesiredBlob {
     pub(super) digest: Digest,
     pub(super) size_bytes: u64,
     pub(super) generation: Gen,
+    /// Whether the object store has it. Such a blob is counted only while the object store is down, and is never lost.
+    pub(super) has_object: bool,
     /// A repository to fetch it from.
     pub(super) repository: Repository,
 }
@@ -116,6 +118,7 @@ impl ReplicaCounter {
             match counted.loss {
                 Loss::No if counted.copies > 0 => self.refetches.forget(&digest),
                 Loss::No => {}
+                _ if self.counts.blob(&digest).is_some_and(|blob| blob.has_object) => {}
                 Loss::Possible => self.refetch(&digest, now),
                 Loss::Certain => self.mark_lost(&digest),
             }

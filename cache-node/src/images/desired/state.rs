@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use meta::{DesiredRecord, OnlyCopy, TagRecord};
 use oci::Digest;
+use proto::reason::Reason;
 use proto::report::{TagHistory, TagVersion};
 use proto::v1::{ImagePhase, ImageState, ServedDigest};
 
@@ -29,6 +30,8 @@ pub(super) struct Facts<'a> {
     /// The lowest number of confirmed replicas among the image's blobs.
     pub(super) copies: u32,
     pub(super) copies_wanted: u32,
+    /// Whether only the object store has one of the blobs, and the object store is down.
+    pub(super) needs_failing_store: bool,
     pub(super) private: bool,
     pub(super) only_copy: Option<OnlyCopy>,
     /// The current error of the source, if this node has seen it.
@@ -100,6 +103,9 @@ pub(super) fn image_state(facts: &Facts<'_>) -> ImageState {
 
 fn phase(facts: &Facts<'_>) -> ImagePhase {
     let assessment = facts.assessment;
+    if facts.needs_failing_store {
+        return ImagePhase::Failed;
+    }
     if assessment.is_complete && !assessment.manifests.is_empty() {
         return if facts.copies >= facts.copies_wanted {
             ImagePhase::Ready
@@ -139,6 +145,10 @@ fn percent(facts: &Facts<'_>, is_cached: bool) -> u32 {
 
 fn error(facts: &Facts<'_>, stale: bool) -> String {
     match &facts.record.error {
+        _ if facts.needs_failing_store => format!(
+            "the object store is unavailable, and no cache node that responds has all blobs {}",
+            Reason::ObjectStoreDown
+        ),
         Some(error) => error.clone(),
         None if stale => facts.source_error.as_ref().map_or_else(
             || "the source did not confirm the tag at the last check".to_owned(),
@@ -221,6 +231,7 @@ mod tests {
             in_flight: &in_flight,
             copies: 0,
             copies_wanted: 2,
+            needs_failing_store: false,
             private: false,
             only_copy: None,
             source_error: None,
@@ -287,6 +298,7 @@ mod tests {
                 in_flight: &in_flight,
                 copies: 2,
                 copies_wanted: 2,
+                needs_failing_store: false,
                 private: false,
                 only_copy: None,
                 source_error: source_error.map(Arc::from),

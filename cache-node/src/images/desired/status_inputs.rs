@@ -23,6 +23,7 @@ pub(super) struct StatusInputs {
     /// The nodes that are up and so can own image names, each with whether it is being decommissioned.
     pub(super) nodes: BTreeMap<Ordinal, bool>,
     pub(super) failures: SourceFailures,
+    pub(super) is_store_down: bool,
 }
 
 /// The current failures of source registries and their repositories.
@@ -35,7 +36,12 @@ pub(super) struct SourceFailures {
 impl StatusInputs {
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
-    pub(super) fn read(state: &impl Read, nodes: &PeerView, sources: &RegistryClient) -> Result<Self, ReadError> {
+    pub(super) fn read(
+        state: &impl Read,
+        nodes: &PeerView,
+        sources: &RegistryClient,
+        is_store_down: bool,
+    ) -> Result<Self, ReadError> {
         let others = nodes.others().map(|peer| peer.ordinal);
         let up = others.filter(|ordinal| nodes.is_up(*ordinal)).chain([nodes.own()]);
         Ok(Self {
@@ -44,6 +50,7 @@ impl StatusInputs {
             configured_hosts: sources.configured_hosts(),
             nodes: up.map(|ordinal| (ordinal, nodes.is_leaving(ordinal))).collect(),
             failures: SourceFailures::new(sources.failures()),
+            is_store_down,
         })
     }
 
@@ -51,7 +58,12 @@ impl StatusInputs {
     pub(super) fn compare(&self, before: &Self, images: &mut DesiredImages, is_own: impl Fn(&str) -> bool) {
         let of_all_images = |status_inputs: &Self| {
             let hosts = status_inputs.configured_hosts.clone();
-            (status_inputs.platforms.clone(), status_inputs.copies_wanted, hosts)
+            (
+                status_inputs.platforms.clone(),
+                status_inputs.copies_wanted,
+                hosts,
+                status_inputs.is_store_down,
+            )
         };
         if of_all_images(self) != of_all_images(before) {
             images.concern_all();
@@ -160,6 +172,7 @@ mod tests {
         assert!(concerned(|_| {}).is_empty());
         assert_eq!(concerned(|now| now.platforms = vec![platforms::own()]), all);
         assert_eq!(concerned(|now| now.copies_wanted = 3), all);
+        assert_eq!(concerned(|now| now.is_store_down = true), all);
         let hosts = |now: &mut StatusInputs| now.configured_hosts = ["c.test".parse().unwrap()].into();
         assert_eq!(concerned(hosts), all);
         assert_eq!(concerned(|now| now.nodes = [(1, false)].into()), all[..2]);

@@ -264,7 +264,7 @@ impl CountedBlob {
 
     /// Returns when to count the blob again, unless the state of a node changes first.
     fn next_count(&self, nodes: &Nodes, copies_wanted: usize, now: Instant) -> Instant {
-        if self.loss == Loss::Certain || self.loss > self.confirmed_loss {
+        if (self.loss == Loss::Certain && !self.blob.has_object) || self.loss > self.confirmed_loss {
             return now + COUNT_MISSING_EVERY;
         }
         if self.lacks_replicas(nodes, copies_wanted) {

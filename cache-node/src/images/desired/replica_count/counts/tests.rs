@@ -29,6 +29,7 @@ fn digest(number: u32) -> Digest {
 
 fn blob(number: u32, counter: u64) -> DesiredBlob {
     DesiredBlob {
+        has_object: false,
         digest: digest(number),
         size_bytes: 1,
         generation: meta::Gen {

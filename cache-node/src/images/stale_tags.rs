@@ -1,0 +1,101 @@
+//! Runs on the leader: checks stale tags again, so that a tag does not stay stale until its next pull.
+//!
+//! A round ends for a registry at the first check that fails. So a registry that is still down gets one check in each
+//! round, however many of its tags are stale.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::policy_timer::scaled;
+use futures::future::join_all;
+use meta::{ReadError, view};
+use oci::{ImageReference, ManifestReference, Repository, SourceHost, Tag};
+use raft::MetaHandle;
+use tokio::time::{Instant, timeout};
+use upstream::Work;
+
+use crate::pull::tags::Tags;
+use crate::sources::Sources;
+use crate::worker::{Next, Worker, WorkerError};
+
+/// Tags per read of the state.
+const PAGE: usize = 500;
+/// Maximum number of tags that one round checks at a registry.
+const PER_REGISTRY_MAX: usize = 1000;
+/// Timeout of one check, with the wait for its turn. A registry that has asked for a pause must not hold up the next round.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause after a round, as a multiple of the time that reading all tags took.
+const PAUSE_FACTOR: u32 = 200;
+
+pub(crate) struct StaleTags {
+    pub metadata: MetaHandle,
+    pub sources: Arc<Sources>,
+    pub tags: Arc<Tags>,
+}
+
+impl Worker for StaleTags {
+    const NAME: &'static str = "stale tags";
+    const INTERVAL: Duration = Duration::from_secs(30);
+    const IS_CRITICAL: bool = false;
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        if !self.is_leader() {
+            return Ok(Next::Standby);
+        }
+        let began = Instant::now();
+        let by_registry = self.list().await?;
+        let pause = scaled(Self::INTERVAL).max(began.elapsed() * PAUSE_FACTOR);
+        join_all(by_registry.into_values().map(|tags| self.check(tags))).await;
+        Ok(Next::After(pause.min(10 * Self::INTERVAL)))
+    }
+}
+
+impl StaleTags {
+    fn is_leader(&self) -> bool {
+        self.metadata.status().borrow().is_leader()
+    }
+
+    /// Returns the tags whose last check has failed, except those for which a check cannot succeed or changes nothing.
+    async fn list(&self) -> Result<BTreeMap<SourceHost, Vec<(Repository, Tag)>>, ReadError> {
+        let (mut by_registry, mut after) = (BTreeMap::<_, Vec<_>>::new(), None);
+        loop {
+            let state = self.metadata.local();
+            let page = view::list_images(&state, after.as_ref(), PAGE)?;
+            let Some(last) = page.last() else {
+                return Ok(by_registry);
+            };
+            after = Some(last.cursor.clone());
+            for stale in page.into_iter().filter(|image| image.record.stale_since_ms.is_some()) {
+                let host = &stale.repository.host;
+                let image = ImageReference::new(stale.repository.clone(), ManifestReference::Tag(stale.tag.clone()));
+                let is_skipped = self.sources.client().is_offline(host)
+                    || view::only_copy(&state, &image)?.is_some()
+                    || view::is_frozen(&state, &image)?;
+                let tags = by_registry.entry(host.clone()).or_default();
+                if !is_skipped && tags.len() < PER_REGISTRY_MAX {
+                    tags.push((stale.repository, stale.tag));
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Checks the tags of one registry in a random order, so that a tag that always fails does not block the others.
+    async fn check(&self, mut tags: Vec<(Repository, Tag)>) {
+        fastrand::shuffle(&mut tags);
+        for (repository, tag) in tags {
+            let in_turn = async {
+                let _pass = self
+                    .sources
+                    .gate_for(&repository, None)
+                    .enter(Work::Routine, None)
+                    .await;
+                self.tags.refresh(&repository, &tag, true).await
+            };
+            if !self.is_leader() || !matches!(timeout(CHECK_TIMEOUT, in_turn).await, Ok(Ok(()))) {
+                return;
+            }
+        }
+    }
+}
