@@ -114,7 +114,7 @@ rbac:
   create: true
   # -- Allows the controllers to read individual pull secrets (`get`, not `list`). If false, private images are not cached with pull secrets
   pullSecrets: true
-  # -- Allows the webhook to create pods as a dry run, to find out whether an admission policy of the cluster rejects rewritten images. It then leaves those images unchanged. If false, such a policy prevents the creation of the pods
+  # -- Allows the webhook to create and update pods as a dry run, to find out whether other admission rules reject or change rewritten images. It then leaves the pod unchanged. If false, the webhook rewrites without that check, and such rules keep pods from starting
   imagePolicies: true
 
 serviceAccount:
@@ -157,6 +157,8 @@ priorityClassQuota:
 cleanup:
   # -- Runs a job before an uninstall, to remove the webhook and restore the original images of waiting pods: `auto` (if the chart was rendered against a live cluster), `true`, `false`
   enabled: auto
+  # -- Stops the first uninstall if running pods have `imagePullPolicy: Always`, because they could not restart without kuik. The job names the pods, and a second uninstall continues
+  warnFirst: true
   # -- Timeout of the job, in seconds
   activeDeadlineSeconds: 120
   resources:

@@ -6,6 +6,7 @@
 
 mod each;
 mod pods;
+mod warning;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,6 +26,8 @@ use crate::kubernetes::events::{Events, Notice};
 use crate::kubernetes::pod::Proxies;
 use crate::pki::secret_names;
 use each::{for_each, release, retry_on_conflict};
+
+pub use warning::warn_before_cleanup;
 
 /// Timeout of one API call.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
@@ -90,17 +93,16 @@ impl CleanupReport {
 /// [`CleanupError`] if the webhook configuration still exists.
 pub async fn clean_up(client: &Client, config: &Config) -> Result<CleanupReport, CleanupError> {
     let install = &config.install;
-    let webhooks: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
-    for name in install.webhook_configurations() {
-        in_time(CALL_DEADLINE, delete(&webhooks, &name)).await?;
-    }
+    delete_webhooks(&Api::all(client.clone()), install).await?;
     let mut result = CleanupReport::default();
     let controllers = install.name("controllers");
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), &install.namespace);
     let stopped = in_time(STOP_DEADLINE, stop(&deployments, &controllers)).await;
     result.step("stop the controllers", stopped);
     let proxies = Proxies::of(config);
-    let restored = in_time(PODS_DEADLINE, pods::restore_images(client, &proxies, &mut result)).await;
+    let mut needing_proxy = BTreeSet::new();
+    let restoring = pods::restore_images(client, &proxies, &mut result, &mut needing_proxy);
+    let restored = in_time(PODS_DEADLINE, restoring).await;
     result.step("restore the original images of all pods", restored);
     release_all::<CachedImage>(client, FINALIZER_CACHED_IMAGE_V1, &mut result).await;
     release_all::<Repository>(client, FINALIZER_REPOSITORY_V1, &mut result).await;
@@ -115,14 +117,26 @@ pub async fn clean_up(client: &Client, config: &Config) -> Result<CleanupReport,
         in_time(CALL_DEADLINE, delete(&pods, &test)),
         in_time(CALL_DEADLINE, delete(&leases, &controllers)),
     );
-    result.step("delete the pod of helm test", test);
-    result.step("delete the lease", lease);
-    write_event(client, install, &result).await;
+    result.step("delete the pod of helm test", test.map(drop));
+    result.step("delete the lease", lease.map(drop));
+    write_event(client, install, &summary(&result, &needing_proxy)).await;
     Ok(result)
 }
 
+/// Returns whether a webhook configuration existed.
+async fn delete_webhooks(
+    webhooks: &Api<MutatingWebhookConfiguration>,
+    install: &Install,
+) -> Result<bool, CleanupError> {
+    let mut existed = false;
+    for name in install.webhook_configurations() {
+        existed |= in_time(CALL_DEADLINE, delete(webhooks, &name)).await?;
+    }
+    Ok(existed)
+}
+
 /// Reports the result as an event, which usually stays for an hour. The command's own output is deleted with its job.
-async fn write_event(client: &Client, install: &Install, result: &CleanupReport) {
+async fn write_event(client: &Client, install: &Install, notice: &Notice) {
     let about = ObjectReference {
         api_version: Some("apps/v1".to_owned()),
         kind: Some("Deployment".to_owned()),
@@ -130,20 +144,19 @@ async fn write_event(client: &Client, install: &Install, result: &CleanupReport)
         name: Some(install.name("controllers")),
         ..ObjectReference::default()
     };
-    Events::new(client.clone())
-        .write(&about, "CleaningUp", &summary(result))
-        .await;
+    Events::new(client.clone()).write(&about, "CleaningUp", notice).await;
 }
 
-fn summary(result: &CleanupReport) -> Notice {
+/// Names the pods in `needing_proxy` first, because they fail at their next restart.
+fn summary(result: &CleanupReport, needing_proxy: &BTreeSet<String>) -> Notice {
     let mut parts = vec![format!(
         "{} pods got their original images restored",
         result.restored.len()
     )];
     if !result.running.is_empty() {
-        let running: Vec<&str> = result
-            .running
+        let running: Vec<&str> = needing_proxy
             .iter()
+            .chain(result.running.difference(needing_proxy))
             .take(RUNNING_NAMED_MAX)
             .map(String::as_str)
             .collect();
@@ -170,13 +183,14 @@ async fn in_time<T>(
     timeout(deadline, step).await.unwrap_or(Err(CleanupError::Deadline))
 }
 
-async fn delete<K>(api: &Api<K>, name: &str) -> Result<(), CleanupError>
+/// Returns whether the object existed.
+async fn delete<K>(api: &Api<K>, name: &str) -> Result<bool, CleanupError>
 where
     K: Resource + Clone + DeserializeOwned + std::fmt::Debug,
 {
     match api.delete(name, &DeleteParams::background()).await {
-        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
-        deleted => Ok(deleted.map(drop)?),
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(false),
+        deleted => Ok(deleted.map(|_| true)?),
     }
 }
 
@@ -184,7 +198,7 @@ where
 async fn delete_secrets(client: &Client, install: &Install) -> Result<(), CleanupError> {
     let deleting = secret_names(install).into_iter().map(|(namespace, name)| async move {
         let secrets: Api<Secret> = Api::namespaced(client.clone(), &namespace);
-        delete(&secrets, &name).await
+        delete(&secrets, &name).await.map(drop)
     });
     futures::future::join_all(deleting).await.into_iter().collect()
 }
@@ -228,14 +242,15 @@ mod tests {
         let mut result = CleanupReport::default();
         result.restored.insert("n/waits".to_owned());
         result.running.extend((0..20).map(|n| format!("n/runs-{n:02}")));
-        let notice = summary(&result);
+        let needing_proxy = BTreeSet::from(["n/runs-19".to_owned()]);
+        let notice = summary(&result, &needing_proxy);
         assert!(!notice.warning && notice.reason == "CleanedUp");
         assert!(notice.text.contains("1 pods got") && notice.text.contains("20 pods still run"));
-        assert!(notice.text.contains("n/runs-09") && !notice.text.contains("n/runs-10"));
+        assert!(notice.text.contains(": n/runs-19, n/runs-00") && notice.text.ends_with("n/runs-08"));
         for n in 0..2 * FAILURES_MAX {
             result.note(&format!("pod n/{n}"), &CleanupError::Deadline);
         }
-        let notice = summary(&result);
+        let notice = summary(&result, &needing_proxy);
         assert!(notice.warning && notice.reason == "CleanupFailed");
         assert!(notice.text.starts_with("100 steps failed: pod n/0: timed out, "));
         assert_eq!(result.failures.len(), FAILURES_MAX);

@@ -40,7 +40,7 @@ mod statefulset;
 mod watches;
 
 pub use self::page::{PageSettings, start_page};
-pub use cleanup::{CleanupError, CleanupReport, clean_up};
+pub use cleanup::{CleanupError, CleanupReport, clean_up, warn_before_cleanup};
 pub use config::{Architectures, Certificates, Config, ConfigError, Install, NodeAddress, OwnImage, Prefetching};
 pub use kubernetes::client::{SILENCE_MAX, connect, connect_with};
 pub use kubernetes::lease;

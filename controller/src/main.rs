@@ -46,6 +46,9 @@ enum Command {
         /// Configuration file (TOML)
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+        /// If pods need a proxy to restart, only delete the webhook configuration, name the pods, and exit with 3. A second run continues
+        #[arg(long)]
+        warn_first: bool,
     },
     /// Check the webhook by a dry run, and that proxies and cache nodes are ready, for `helm test`
     SelfTest(SelfTestArguments),
@@ -110,7 +113,9 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match (arguments.command, arguments.config) {
         (Some(Command::Crds { rules }), _) => print_definitions(rules),
-        (Some(Command::Cleanup { config }), _) => daemon::runtime::run_on(THREADS_MAX, clean_up(config)),
+        (Some(Command::Cleanup { config, warn_first }), _) => {
+            daemon::runtime::run_on(THREADS_MAX, clean_up(config, warn_first))
+        }
         (Some(Command::SelfTest(arguments)), _) => daemon::runtime::run_on(THREADS_MAX, self_test(arguments)),
         (Some(Command::Page(arguments)), _) => daemon::runtime::run_on(THREADS_MAX, serve_page(arguments)),
         (Some(Command::PreparePrefetch { bytes, max_percent }), _) => prepare_prefetch(bytes, max_percent),
@@ -182,10 +187,17 @@ fn start_admin(address: SocketAddr) -> Result<(Shutdown, Readiness), Failure> {
     Ok((shutdown, readiness))
 }
 
-async fn clean_up(path: PathBuf) -> Result<Ended, Failure> {
+async fn clean_up(path: PathBuf, warn_first: bool) -> Result<Ended, Failure> {
     telemetry::init().map_err(Failure::bad_start)?;
     let config = Config::load(&path).map_err(Failure::bad_start)?;
     let client = controller::connect().await.map_err(Failure::failed)?;
+    if warn_first {
+        let warning = controller::warn_before_cleanup(&client, &config).await;
+        if let Some(warning) = warning.map_err(Failure::failed)? {
+            println!("{warning}");
+            return Err(Failure::ExitCode(3));
+        }
+    }
     let cleanup = controller::clean_up(&client, &config).await.map_err(Failure::failed)?;
     for pod in &cleanup.restored {
         println!("pod {pod}: original images restored");

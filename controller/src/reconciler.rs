@@ -50,6 +50,8 @@ const BATCH: usize = 512;
 pub(crate) struct Reconciler {
     state: State,
     policy: Policy,
+    /// The ignored namespaces of the configuration. The policy also has the namespaces that have opted out.
+    configured_ignored: BTreeSet<String>,
     executor: Executor,
     schedule: Schedule,
     pending_events: PendingEvents,
@@ -94,6 +96,7 @@ impl Reconciler {
     ) -> Self {
         Self {
             state: State::new(policy.proxy_port),
+            configured_ignored: policy.ignored_namespaces.clone(),
             policy,
             executor,
             schedule: Schedule::new(objects_max),
@@ -199,6 +202,7 @@ impl Reconciler {
     fn apply_all(&mut self, changes: &mut Vec<Change>) -> bool {
         let mut needs_plan = false;
         let has_repository = changes.iter().any(|change| matches!(change, Change::Repository(_)));
+        let has_namespace = changes.iter().any(|change| matches!(change, Change::OptedOut(_)));
         for change in changes.drain(..) {
             if let Change::Pod(WatchEvent::Changed(key, _)) = &change {
                 self.pods_to_check.insert(key.clone());
@@ -206,6 +210,10 @@ impl Reconciler {
             self.removals
                 .observe(&change, &self.state.images, self.policy.proxy_port);
             needs_plan |= self.state.apply(change);
+        }
+        if has_namespace {
+            let opted_out = self.state.opted_out.iter().map(|(name, ())| name);
+            self.policy.ignored_namespaces = opted_out.chain(&self.configured_ignored).cloned().collect();
         }
         self.send_new_node_access();
         if has_repository {

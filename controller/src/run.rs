@@ -26,7 +26,7 @@ use crate::plan::Policy;
 use crate::reconciler::Reconciler;
 use crate::reconciler::executor::Executor;
 use crate::state::Change;
-use crate::statefulset::{availability, lost_volumes, missing_volumes, observed, scale};
+use crate::statefulset::{availability, failed_install, lost_volumes, missing_volumes, observed, scale};
 use crate::watches;
 
 /// Capacity of the channel to the reconciler. When it is full, the watches wait.
@@ -176,6 +176,8 @@ fn start_stateful_set(
     );
     let sizes = scale::keep_sending(cache_nodes.clone(), sets.clone(), lost_volumes.found(), reported);
     spawn(tasks, "size", sizes);
+    let pods = kube::Api::namespaced(client.clone(), &config.install.namespace);
+    spawn(tasks, "failed-install", failed_install::watch(pods, sets.clone()));
     spawn(tasks, "lost-volumes", lost_volumes.run(sets));
     spawn(
         tasks,

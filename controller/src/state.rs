@@ -6,6 +6,7 @@ mod by_image;
 mod cached_images;
 mod failed_pulls;
 mod grants;
+mod held_pods;
 mod image_states;
 mod interner;
 mod mirrors;
@@ -74,6 +75,9 @@ pub(crate) struct State {
     /// `None` until the proxies have been asked, which happens only in mirror mode.
     pub(crate) mirrors: Option<Mirrors>,
     pub(crate) failed_pulls: FailedPulls,
+    pub(crate) held_pods: held_pods::HeldPods,
+    /// The namespaces that have opted out with a label.
+    pub(crate) opted_out: store::Store<String, ()>,
     /// Objects with a pod template, whether or not they have pods at the moment.
     pub(crate) workloads: Workloads,
     pub(crate) prefetches: prefetch::Prefetches,
@@ -101,6 +105,8 @@ pub(crate) enum Change {
     NodeTags(WatchEvent<String, Box<[Fingerprint]>>),
     Workload(WorkloadKind, WatchEvent<WorkloadKey, Template>),
     Prefetch(WatchEvent<String, Prefetch>),
+    /// A namespace with the label that excludes it.
+    OptedOut(WatchEvent<String, ()>),
     /// The next two are only watched if prefetching is on.
     NodeFacts(WatchEvent<String, NodeFacts>),
     PrefetchPod(WatchEvent<String, PrefetchPod>),
@@ -132,6 +138,7 @@ impl Change {
             Self::Workload(_, event) => matches!(event, WatchEvent::ListEnds),
             Self::Prefetch(event) => matches!(event, WatchEvent::ListEnds),
             Self::NodeZone(_)
+            | Self::OptedOut(_)
             | Self::NodeTags(_)
             | Self::NodeFacts(_)
             | Self::PrefetchPod(_)
@@ -165,6 +172,8 @@ impl State {
             proxies: ProxyReadiness::default(),
             mirrors: None,
             failed_pulls: FailedPulls::default(),
+            held_pods: held_pods::HeldPods::default(),
+            opted_out: store::Store::default(),
             workloads: Workloads::default(),
             prefetches: prefetch::Prefetches::default(),
             proxy_port,
@@ -245,6 +254,16 @@ impl State {
                 }
                 self.prefetches.note_workloads();
             }
+            Change::OptedOut(event) => {
+                let mut has_changed = false;
+                self.opted_out
+                    .apply(event, |_, before, after| has_changed |= before != after);
+                if !has_changed {
+                    return false;
+                }
+                self.prefetches.note_workloads();
+                self.touch_everything();
+            }
             Change::Prefetch(event) => self.prefetches.apply_object(event, self.proxy_port, touched),
             Change::NodeFacts(event) => return self.prefetches.apply_node(event),
             Change::PrefetchPod(event) => self.prefetches.apply_pod(event, touched),
@@ -324,6 +343,7 @@ impl State {
     pub(crate) fn observe_pods(&mut self, now: Timestamp) {
         self.proxies.observe(&self.pods, now);
         self.failed_pulls.observe(&self.pods, now);
+        self.held_pods.observe(&self.pods, now);
         if self.prefetches.is_enabled {
             self.prefetches.starting_pods.observe(&self.pods, now);
         }

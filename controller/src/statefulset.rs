@@ -4,6 +4,7 @@
 pub(crate) mod availability;
 mod conditions;
 mod corrupt_disks;
+pub(crate) mod failed_install;
 pub(crate) mod free_space;
 pub(crate) mod lost_volumes;
 pub(crate) mod missing_volumes;

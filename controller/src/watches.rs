@@ -9,12 +9,12 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::discovery::ApiResource;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource, ResourceExt};
-use proto::pod::VIRTUAL_NODE_LABELS;
+use proto::pod::{LABEL_CACHING_POLICY, VIRTUAL_NODE_LABELS};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -25,6 +25,7 @@ use daemon::task::TaskSet;
 use crate::crd::{CachedImage, Prefetch, Repository};
 use crate::kubernetes::client;
 use crate::kubernetes::node::{self, LABEL_OS, NodeFacts};
+use crate::kubernetes::partial::{Ignored, PartialObject};
 use crate::kubernetes::pod::{self, LABEL_COMPONENT, Pod, Proxies, reduce};
 use crate::kubernetes::prefetch_pod::{self, PrefetchPod};
 use crate::kubernetes::workload::{Workload, WorkloadKind};
@@ -66,8 +67,19 @@ pub(crate) fn start(
         may_lack_crd: false,
     };
     let run = |name, watch| tasks.spawn_critical(name, watch);
+    // Roles that were written for an earlier release do not allow this watch.
+    let mut labelled = WatchSettings {
+        is_optional: true,
+        ..settings.clone()
+    };
+    labelled.config.label_selector = Some(format!("{LABEL_CACHING_POLICY}=ignore"));
+    let namespaces = Api::all_with(client.clone(), &ApiResource::erase::<Namespace>(&()));
+    run(
+        "watch-namespaces",
+        Box::pin(labelled.follow(namespaces, opted_out)) as Watch,
+    );
     let images = settings.clone().follow(all::<CachedImage>(client), image);
-    run("watch-images", Box::pin(images) as Watch);
+    run("watch-images", Box::pin(images));
     let repositories = settings.clone().follow(all::<Repository>(client), repository);
     run("watch-repositories", Box::pin(repositories));
     let proxy_port = proxies.port;
@@ -149,6 +161,10 @@ impl WatchSettings {
             }
         }
     }
+}
+
+fn opted_out(event: Event<PartialObject<Ignored, Ignored>>) -> Option<Change> {
+    watch_event(event, |namespace| Some((namespace.name_any(), ()))).map(Change::OptedOut)
 }
 
 fn image(event: Event<CachedImage>) -> Option<Change> {

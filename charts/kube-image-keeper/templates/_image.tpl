@@ -30,7 +30,13 @@
 {{- $isMissing = or $isMissing (hasPrefix "kuik.invalid/" $image) -}}
 {{- end -}}
 {{- if $isMissing -}}
-image: no pod can start, because the default image is not published. Run `make install` in the clone, or set image.registry, image.repository and image.tag in your values file, and pass that file to every upgrade with --values. If the nodes have the image under the default name of an earlier chart, set image.registry=ghcr.io and image.pullPolicy=Never, since anybody could publish an image there
+image: no pod can start, because this chart is not from a published release and so has no image.
+In a clone, this command builds the image and installs kuik (omit REGISTRY on kind, k3d or minikube):
+
+  make install REGISTRY=registry.example/team
+
+If you have pushed the image yourself, set image.registry, image.repository and image.tag in your values file, and pass that file to every install and upgrade with --values.
+{{- if .Release.IsUpgrade }} If the nodes have the image under the default name of an earlier chart, set image.registry=ghcr.io and image.pullPolicy=Never, since anybody could publish an image there.{{ end }}
 {{- end -}}
 {{- end -}}
 

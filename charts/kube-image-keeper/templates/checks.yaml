@@ -32,6 +32,23 @@
 {{- end }}
 {{- end }}
 
+{{- /* Nothing could ever bind the claims. A class that is named may still be created, even by this release. */}}
+{{- if and (not $existing) (eq (toString $persistence.enabled) "true") (not $persistence.storageClass) (include "kuik.clusterAnswers" .) }}
+{{- if not (or (include "kuik.defaultClass" . | fromJson) (include "kuik.hasLeftVolume" .) (lookup "v1" "PersistentVolume" "" "").items) }}
+{{- fail "\n\nregistry.persistence: the cache nodes could not start, because the cluster has no default StorageClass and no volumes. Add one of these options:\n\n  --set registry.persistence.storageClass=NAME    # see kubectl get storageclasses\n  --set registry.persistence.enabled=false        # no volumes, see docs/guides/storage.md\n" }}
+{{- end }}
+{{- end }}
+
+{{- /* A StatefulSet keeps its claims, also through an uninstall, so a mistyped class would outlive its correction. */}}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "kuik-data-%s-registry-0" $fullname) }}
+{{- $class := dig "spec" "storageClassName" "" $claim }}
+{{- if and $class (eq (dig "status" "phase" "" $claim) "Pending") (ne $class (toString $persistence.storageClass)) (include "kuik.persistent" .) }}
+{{- if not (lookup "storage.k8s.io/v1" "StorageClass" "" $class) }}
+{{- $uninstall := ternary (printf "  helm uninstall %s --namespace %s\n" .Release.Name .Release.Namespace) "" (not (empty $existing)) }}
+{{- fail (printf "\n\nregistry.persistence: the claim %[1]s of an earlier install waits for the StorageClass %[2]s, which does not exist. Create that class, or start again with new claims:\n\n%[3]s  kubectl --namespace %[4]s delete persistentvolumeclaims --selector app.kubernetes.io/component=registry,app.kubernetes.io/instance=%[5]s\n" $claim.metadata.name $class $uninstall .Release.Namespace .Release.Name) }}
+{{- end }}
+{{- end }}
+
 {{- $quota := include "kuik.quotaBytes" . }}
 {{- if and $quota (lt (float64 $quota) 201326592.0) }}
 {{- fail (printf "\n\nregistry.persistence: the quota of a cache node is %s bytes, but its own databases need 192Mi; raise size or quota\n" $quota) }}
@@ -131,7 +148,25 @@
 {{- end }}
 {{- end }}
 {{- end }}
-{{- /* An upgrade whose values have forgotten the image would replace running pods by pods that cannot start. */}}
-{{- with and .Release.IsUpgrade (include "kuik.missingImage" .) }}
+{{- /* No pod could start, and not even the job of an uninstall. `helm template` and `helm lint` only warn. */}}
+{{- with and (or .Release.IsUpgrade (include "kuik.clusterAnswers" .)) (include "kuik.missingImage" .) }}
 {{- fail (printf "\n\n%s\n" .) }}
+{{- end }}
+
+{{- /* The CRDs outlive their release, and Helm would only report "invalid ownership metadata". */}}
+{{- if .Values.crds.install }}
+{{- $foreign := list }}
+{{- $owner := dict }}
+{{- range list "cachedimages" "repositories" "prefetches" }}
+{{- $definition := lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" (printf "%s.kuik.enix.io" .) }}
+{{- $name := dig "metadata" "annotations" "meta.helm.sh/release-name" $.Release.Name $definition }}
+{{- $namespace := dig "metadata" "annotations" "meta.helm.sh/release-namespace" $.Release.Namespace $definition }}
+{{- if or (ne $name $.Release.Name) (ne $namespace $.Release.Namespace) }}
+{{- $foreign = append $foreign $definition.metadata.name }}
+{{- $owner = dict "name" $name "namespace" $namespace }}
+{{- end }}
+{{- end }}
+{{- if $foreign }}
+{{- fail (printf "\n\nkuik's CRDs belong to the release %[1]s in the namespace %[2]s. A cluster needs only one installation.\nIf that release still exists, upgrade it, or uninstall it (with --no-hooks if its pods never started):\n\n  helm uninstall %[1]s --namespace %[2]s\n\nThen give the CRDs and their objects to the new release, and install again:\n\n  kubectl annotate --overwrite crd %[3]s meta.helm.sh/release-name=%[4]s meta.helm.sh/release-namespace=%[5]s\n" $owner.name $owner.namespace (join " " $foreign) .Release.Name .Release.Namespace) }}
+{{- end }}
 {{- end }}

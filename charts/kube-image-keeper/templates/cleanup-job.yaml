@@ -4,6 +4,8 @@ of pods that wait for an image. Not rendered without a live cluster: applied as 
 */}}
 {{- if include "kuik.ifClusterAnswers" (dict "root" . "value" .Values.cleanup.enabled) }}
 {{- $it := dict "root" . "component" "controllers" }}
+{{- /* Not just a truth test, for `helm upgrade --reuse-values`: the values of an earlier chart lack this key. */}}
+{{- $warnsFirst := ne (toString .Values.cleanup.warnFirst) "false" }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -14,8 +16,10 @@ metadata:
   annotations:
     helm.sh/hook: pre-delete
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
 spec:
-  backoffLimit: 3
+  {{- /* A second run does not stop for pods, so only the user may start it. */}}
+  backoffLimit: {{ ternary 0 3 $warnsFirst }}
   activeDeadlineSeconds: {{ .Values.cleanup.activeDeadlineSeconds }}
   ttlSecondsAfterFinished: 600
   template:
@@ -46,6 +50,9 @@ spec:
           args:
             - --config
             - /etc/kuik/config/controller.toml
+            {{- if $warnsFirst }}
+            - --warn-first
+            {{- end }}
           {{- include "kuik.env" $it | nindent 10 }}
           {{- include "kuik.securityContext" $it | nindent 10 }}
           resources:

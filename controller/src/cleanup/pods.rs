@@ -1,13 +1,15 @@
 //! Restores the original images of pods that wait for an image, before an uninstall, and reports the other pods that
 //! use kuik.
 
+use std::collections::BTreeSet;
+
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 
 use super::each::{for_each, release, retry_on_conflict};
 use super::{CleanupError, CleanupReport};
 use crate::crd::FINALIZER_POD_V1;
-use crate::kubernetes::pod::{Pod, PodFacts, PodKey, Proxies, Waiting, reduce, resource};
+use crate::kubernetes::pod::{Pod, PodFacts, PodImage, PodKey, Proxies, Waiting, reduce, resource};
 use crate::plan::action::{Restoration, RestoredImage};
 use crate::reconciler::executor::restoring_patch;
 
@@ -16,14 +18,36 @@ enum PodOutcome {
     NotOurs,
     Restored,
     /// It has rewritten images, and none of its containers waits for one.
-    Runs,
+    Runs {
+        needs_proxy: bool,
+    },
 }
 
-/// Processes all pods. After an error or a timeout, `result` contains the pods that were already processed.
+/// Returns the pods that could not restart a container without a proxy.
+pub(super) async fn needing_proxy(client: &Client, proxies: &Proxies) -> Result<BTreeSet<String>, CleanupError> {
+    let mut names = BTreeSet::new();
+    let report = |name, needs: Result<bool, CleanupError>| names.extend(matches!(needs, Ok(true)).then_some(name));
+    let pods = Api::<Pod>::all_with(client.clone(), &resource());
+    for_each(&pods, async |pod| Ok(needs_proxy(&pod, proxies)), report).await?;
+    Ok(names)
+}
+
+/// Whether the pod pulls a rewritten image at every restart. Other pods restart from the image on their node, and waiting
+/// containers get their original image back.
+fn needs_proxy(pod: &Pod, proxies: &Proxies) -> bool {
+    let restarts = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) != Some("Never");
+    let pulls_again = |image: &PodImage| image.rewritten && image.is_always_pulled && image.waiting == Waiting::No;
+    let is_staying = restarts && pod.metadata.deletion_timestamp.is_none();
+    is_staying && reduce(pod, proxies).is_some_and(|(_, facts)| !facts.finished && facts.images.iter().any(pulls_again))
+}
+
+/// Processes all pods. After an error or a timeout, `result` and `needing_proxy` contain the pods that were already
+/// processed.
 pub(super) async fn restore_images(
     client: &Client,
     proxies: &Proxies,
     result: &mut CleanupReport,
+    needing_proxy: &mut BTreeSet<String>,
 ) -> Result<(), CleanupError> {
     let act = async |pod: Pod| {
         let pods: Api<Pod> = Api::namespaced_with(client.clone(), &pod.namespace().unwrap_or_default(), &resource());
@@ -32,11 +56,12 @@ pub(super) async fn restore_images(
     let report = |name: String, outcome: Result<Option<PodOutcome>, CleanupError>| match outcome {
         Ok(None | Some(PodOutcome::NotOurs)) => {}
         // The pod was listed again, because the list was restarted.
-        Ok(Some(PodOutcome::Runs)) if result.restored.contains(&name) => {}
+        Ok(Some(PodOutcome::Runs { .. })) if result.restored.contains(&name) => {}
         Ok(Some(PodOutcome::Restored)) => {
             result.restored.insert(name);
         }
-        Ok(Some(PodOutcome::Runs)) => {
+        Ok(Some(PodOutcome::Runs { needs_proxy })) => {
+            needing_proxy.extend(needs_proxy.then(|| name.clone()));
             result.running.insert(name);
         }
         Err(error) => result.note(&format!("pod {name}"), &error),
@@ -53,7 +78,8 @@ async fn process(pods: &Api<Pod>, pod: Pod, proxies: &Proxies) -> Result<PodOutc
         return Ok(PodOutcome::NotOurs);
     }
     let Some(restoration) = restoration(&key, &facts) else {
-        return Ok(PodOutcome::Runs);
+        let needs_proxy = needs_proxy(&pod, proxies);
+        return Ok(PodOutcome::Runs { needs_proxy });
     };
     let patch = Patch::Strategic(restoring_patch(&restoration));
     pods.patch(&key.name, &PatchParams::default(), &patch).await?;
@@ -81,7 +107,6 @@ mod tests {
     use proto::pod::ImageField;
 
     use super::*;
-    use crate::kubernetes::pod::PodImage;
 
     #[test]
     fn only_waiting_containers_get_their_original_images() {

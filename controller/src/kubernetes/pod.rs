@@ -72,6 +72,8 @@ pub(crate) struct PodFacts {
     pub(crate) secret_refs: Arc<PullSecretRefs>,
     /// Whether the pod succeeded or failed. It pulls no more images.
     pub(crate) finished: bool,
+    /// Whether the pod has finished, and still has a finalizer.
+    pub(crate) is_held: bool,
     /// Whether it is in one of kuik's namespaces.
     pub(crate) is_ours: bool,
     /// Whether it is a proxy of kuik, and whether it is a ready one.
@@ -97,6 +99,7 @@ impl PodFacts {
             node,
             secret_refs,
             finished,
+            is_held,
             is_ours,
             is_proxy,
             is_ready_proxy,
@@ -106,7 +109,7 @@ impl PodFacts {
             fallbacks,
             finalizers,
         } = self;
-        (uid, node, secret_refs) == (&other.uid, &other.node, &other.secret_refs)
+        (uid, node, secret_refs, is_held) == (&other.uid, &other.node, &other.secret_refs, &other.is_held)
             && (finished, is_ours, is_ready_proxy) == (&other.finished, &other.is_ours, &other.is_ready_proxy)
             && (images, restored, finalizers) == (&other.images, &other.restored, &other.finalizers)
             && (fallbacks, is_proxy, mirror_report) == (&other.fallbacks, &other.is_proxy, &other.mirror_report)
@@ -268,12 +271,14 @@ pub(crate) fn reduce(pod: &Pod, proxies: &Proxies) -> Option<(PodKey, PodFacts)>
             .filter(|name| !name.is_empty())
             .collect(),
     };
+    let finished = matches!(phase, "Succeeded" | "Failed");
     let facts = PodFacts {
         uid: metadata.uid.clone().unwrap_or_default(),
         version: metadata.resource_version.clone().unwrap_or_default(),
         node: spec.node_name.clone().unwrap_or_default(),
         secret_refs: Arc::new(secret_refs),
-        finished: matches!(phase, "Succeeded" | "Failed"),
+        finished,
+        is_held: finished && !finalizers.is_empty(),
         is_ours: is_beside_proxies || *key.namespace == *proxies.release_namespace,
         is_proxy,
         is_ready_proxy: is_proxy && is_ready(status) && metadata.deletion_timestamp.is_none(),
@@ -346,8 +351,11 @@ fn images(pod: &Pod, proxy_port: u16) -> Vec<PodImage> {
         images.extend(written.map(|written| image(ImageField::EphemeralContainer, &ephemeral.name, written)));
     }
     for volume in spec.volumes.iter().flatten() {
-        let written = volume.image.as_ref().and_then(|image| image.reference.as_deref());
-        images.extend(written.map(|written| image(ImageField::Volume, &volume.name, written)));
+        let Some(source) = &volume.image else { continue };
+        images.extend(source.reference.as_deref().map(|written| PodImage {
+            is_always_pulled: source.pull_policy.as_deref() == Some("Always"),
+            ..image(ImageField::Volume, &volume.name, written)
+        }));
     }
     images
 }

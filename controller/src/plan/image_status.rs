@@ -215,9 +215,14 @@ fn findings(image: &Image, state: Option<&ImageState>, status: &CachedImageStatu
 }
 
 fn ready_reason(state: &ImageState, status: &CachedImageStatus) -> (&'static str, String) {
-    let has_other_remedy = [Reason::NoSpace, Reason::NoCredentials, Reason::UnusableCredentials]
-        .iter()
-        .any(|reason| reason.is_in(&state.error));
+    let has_other_remedy = [
+        Reason::NoSpace,
+        Reason::NoCredentials,
+        Reason::UnusableCredentials,
+        Reason::ObjectStoreDown,
+    ]
+    .iter()
+    .any(|reason| reason.is_in(&state.error));
     let has_pods = status.used_by.as_ref().is_some_and(|users| users.count > 0);
     let copies = format!("{} of {} replicas", state.copies, state.copies_wanted);
     match state.phase() {
@@ -270,7 +275,7 @@ fn notices(
     if after.is_cached == Some(true) && before.is_cached != Some(true) {
         notices.push(Notice::normal("Cached", format!("{image} is in the cache")));
     }
-    if after.is_cached == Some(false) && before.is_cached == Some(true) {
+    if after.is_cached == Some(false) && before.is_cached == Some(true) && !Reason::ObjectStoreDown.is_in(&error) {
         notices.push(Notice::warning(
             "Lost",
             format!("{image} is no longer in the cache and is being pulled again"),

@@ -1,4 +1,5 @@
-//! Restores original images where a pod cannot pull through the proxy, and removes v1's finalizer from pods.
+//! Restores original images where a pod cannot pull through the proxy or cannot be released, and removes v1's finalizer
+//! from pods.
 
 use std::time::Duration;
 
@@ -27,6 +28,9 @@ const PULL_FAILS_AGAIN: Duration = Duration::from_secs(10);
 /// Replaces `PULL_FAILS` while the source registry may be unavailable. Then only the cache may have the image, and the
 /// cache may be restarting, for example after a power cut. Kubelets wait at most five minutes between attempts.
 const PULL_FAILS_IN_OUTAGE: Duration = Duration::from_secs(10 * 60);
+/// How long a finished pod may keep a finalizer. The Job controller removes its finalizer within seconds, unless a policy
+/// that is newer than the pod refuses every update that has rewritten images.
+const HELD: Duration = Duration::from_secs(30);
 
 pub(super) fn plan(view: &View<'_>) -> Vec<Action> {
     let pods = || view.state.pods.notable();
@@ -55,12 +59,9 @@ fn release(key: &PodKey, pod: &PodFacts) -> Action {
 }
 
 fn restoration(view: &View<'_>, key: &PodKey, pod: &PodFacts) -> Option<Restoration> {
-    if pod.finished || pod.node.is_empty() {
-        return None;
-    }
-    let waiting = pod.images.iter().filter(|image| image.rewritten);
+    let rewritten = pod.images.iter().filter(|image| image.rewritten);
     let images_and_reasons =
-        waiting.filter_map(|image| Some((RestoredImage::of(image)?, reason(view, key, pod, image)?)));
+        rewritten.filter_map(|image| Some((RestoredImage::of(image)?, reason(view, key, pod, image)?)));
     let (images, reasons): (Vec<RestoredImage>, Vec<String>) = images_and_reasons.unzip();
     Some(Restoration {
         pod: key.clone(),
@@ -72,9 +73,15 @@ fn restoration(view: &View<'_>, key: &PodKey, pod: &PodFacts) -> Option<Restorat
     })
 }
 
-/// Returns why a waiting container should get its original image, if it should.
+/// Returns why a container should get its original image, if it should.
 fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Option<String> {
+    if pod.finished {
+        let reason =
+            "the pod has finished, and a policy against rewritten images may keep its finalizer from being removed";
+        return has_lasted(view, view.state.held_pods.since(pod), HELD).then(|| reason.to_owned());
+    }
     let timeout = match image.waiting {
+        _ if pod.node.is_empty() => return None,
         Waiting::No => return None,
         _ if is_only_in_cache(view, image) => return None,
         Waiting::PullFailed => PROXY_UNAVAILABLE,

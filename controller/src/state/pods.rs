@@ -220,7 +220,8 @@ impl Index {
 
 fn is_notable(pod: &PodFacts) -> bool {
     let needs_help = |image: &PodImage| image.waiting != Waiting::No;
-    !pod.finalizers.is_empty() || !pod.restored.is_empty() || pod.images.iter().any(needs_help)
+    let is_held_rewritten = pod.is_held && pod.images.iter().any(|image| image.rewritten);
+    is_held_rewritten || !pod.finalizers.is_empty() || !pod.restored.is_empty() || pod.images.iter().any(needs_help)
 }
 
 #[cfg(test)]

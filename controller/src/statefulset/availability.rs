@@ -319,6 +319,7 @@ mod tests {
             ..ObjectReference::default()
         };
         let set = CacheNodeSet {
+            awaited_revision: None,
             reference,
             pods: Selector::default(),
             size,

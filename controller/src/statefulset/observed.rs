@@ -12,6 +12,7 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource};
 use tokio::sync::watch;
 
+use super::failed_install::awaited_revision;
 use super::scale::{Size, wanted_size};
 use crate::config::Install;
 use crate::kubernetes::events::{Events, Notice};
@@ -25,6 +26,8 @@ pub(crate) struct CacheNodeSet {
     pub(super) pods: Selector,
     /// How many cache nodes there should be. `None` if their number should stay as it is.
     pub(super) size: Option<Size>,
+    /// The revision of an update that waits while no cache node is ready.
+    pub(super) awaited_revision: Option<String>,
 }
 
 impl CacheNodeSet {
@@ -33,6 +36,7 @@ impl CacheNodeSet {
             reference: set.object_ref(&()),
             pods: selector(set),
             size: wanted_size(set),
+            awaited_revision: awaited_revision(set),
         }
     }
 

@@ -180,6 +180,7 @@ mod tests {
 
     fn set(size: Option<Size>) -> Option<CacheNodeSet> {
         Some(CacheNodeSet {
+            awaited_revision: None,
             reference: ObjectReference::default(),
             pods: Selector::default(),
             size,

@@ -14,7 +14,7 @@ use super::{ANNOTATION_MIRROR, Pod, reasons};
 /// Twice the length of the webhook's longest code.
 const CODE_BYTES_MAX: usize = 40;
 /// Enough for the webhook's longest message.
-const MESSAGE_CHARS_MAX: usize = 400;
+const MESSAGE_CHARS_MAX: usize = 420;
 /// The webhook is never called for this namespace.
 const SYSTEM_NAMESPACE: &str = "kube-system";
 

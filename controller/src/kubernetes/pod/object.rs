@@ -14,6 +14,7 @@ pub(crate) struct PodSpec {
     pub(super) ephemeral_containers: Option<Vec<Container>>,
     pub(super) volumes: Option<Vec<Volume>>,
     pub(super) image_pull_secrets: Option<Vec<Secret>>,
+    pub(crate) restart_policy: Option<String>,
     pub(super) node_name: Option<String>,
     pub(super) service_account_name: Option<String>,
 }
@@ -35,6 +36,8 @@ pub(super) struct Volume {
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct VolumeImage {
     pub(super) reference: Option<String>,
+    #[serde(rename = "pullPolicy")]
+    pub(super) pull_policy: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]

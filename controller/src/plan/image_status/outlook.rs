@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use proto::reason::Reason;
 use proto::tag_rules::ONLY_FOR_PULLS;
 use reports::images::{Cause, Facts, Outlook, Risk};
 
@@ -43,6 +44,7 @@ fn facts(view: &View<'_>, image: &Image, status: &CachedImageStatus) -> Option<F
     Some(Facts {
         is_known: !cached.digest.is_empty(),
         is_complete: is_cached(cached),
+        is_lost: Reason::ObjectStoreDown.is_in(&cached.error),
         is_outdated: status.up_to_date == Some(false) && !cached.held_back,
         replicas: Some(cached.copies),
         replicas_wanted: Some(cached.copies_wanted),

@@ -49,6 +49,24 @@ fn restored_after(cluster: &mut Cluster, seconds: i64) -> Vec<Restoration> {
 }
 
 #[test]
+fn finished_pod_that_keeps_its_finalizer_gets_its_original_image() {
+    for (is_held, seconds, n_restored) in [(true, 29, 0), (true, 30, 1), (false, 600, 0)] {
+        let facts = PodFacts {
+            finished: true,
+            is_held,
+            images: vec![PodImage::new(ImageField::Container, "app", "nginx".to_owned(), true)],
+            ..PodFacts::default()
+        };
+        let mut cluster = with_pod(Cluster::new(), "p", facts);
+        assert_eq!(
+            restored_after(&mut cluster, seconds).len(),
+            n_restored,
+            "{is_held} {seconds}"
+        );
+    }
+}
+
+#[test]
 fn pod_on_a_node_without_a_proxy_gets_its_original_image() {
     let mut cluster = waiting(Cluster::new(), "a", Waiting::PullFailed);
     assert!(

@@ -1,4 +1,4 @@
-//! Changes pods: the images of containers that wait for them, and v1's finalizer. It never changes anything else.
+//! Changes pods: the images of containers that do not run, and v1's finalizer. It never changes anything else.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ impl Executor {
             .await?;
         metrics::restored();
         tracing::info!(pod = %restoration.pod, reason = restoration.reason, "original images restored");
-        let text = format!("pulling without the cache: {}", restoration.reason);
+        let text = format!("the pod no longer uses the cache: {}", restoration.reason);
         let notice = Notice::warning("OriginalImageRestored", text);
         let pod = reference(&restoration.pod, &restoration.uid);
         self.events.write(&pod, "Restoring", &notice).await;

@@ -86,6 +86,7 @@ async fn while_watching_space(scenario: impl AsyncFnOnce(&Cluster, &FakeCacheNod
         ..ObjectReference::default()
     };
     let set = CacheNodeSet {
+        awaited_revision: None,
         reference,
         pods: Selector::default(),
         size: Some(Size {

@@ -105,6 +105,7 @@ async fn after(minutes: u64, objects: Objects, has_quorum: bool, replaces: bool)
     let node = FakeCacheNode::default();
     node.set_availability(has_quorum, 0);
     let set = CacheNodeSet {
+        awaited_revision: None,
         reference: ObjectReference::default(),
         pods: Selector::default(),
         size: Some(Size {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use controller::crd::CachedImage;
 use k8s_openapi::api::apps::v1::DaemonSet;
-use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::api::PostParams;
+use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
+use proto::pod::LABEL_CACHING_POLICY;
 use serde_json::{Value, json};
 
 use crate::kubernetes::support::TestCluster;
@@ -99,5 +100,40 @@ async fn every_configuration_key_has_an_effect() {
             proxies.get_opt("f-proxy-tls").await.unwrap()
         })
         .await;
+    cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
+async fn label_on_a_namespace_excludes_its_pods_until_it_is_removed() {
+    let mut cluster = TestCluster::new("opted-out").await;
+    cluster.node("node").await;
+    let label = async |cluster: &TestCluster, value: Option<&str>| {
+        let patch = Patch::Merge(json!({"metadata": {"labels": {LABEL_CACHING_POLICY: value}}}));
+        let namespaces = cluster.all::<Namespace>();
+        namespaces
+            .patch(&cluster.namespace, &PatchParams::default(), &patch)
+            .await
+            .unwrap();
+    };
+    let wait_for_pods = async |cluster: &TestCluster, count: i64| {
+        let counted = async || {
+            let status = cluster
+                .all::<CachedImage>()
+                .get("quay.io-tenant-1")
+                .await
+                .ok()?
+                .status?;
+            (status.used_by?.count == count).then_some(())
+        };
+        cluster.until("the number of pods", counted).await;
+    };
+    cluster.create_in::<Pod>(pod("quay.io/tenant:1")).await;
+    cluster.start("one");
+    wait_for_pods(&cluster, 1).await;
+    label(&cluster, Some("ignore")).await;
+    wait_for_pods(&cluster, 0).await;
+    label(&cluster, None).await;
+    wait_for_pods(&cluster, 1).await;
     cluster.end().await;
 }

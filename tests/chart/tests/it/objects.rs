@@ -415,7 +415,7 @@ fn upgrade_to_the_default_image_is_refused() {
 #[test]
 #[ignore = "needs Helm"]
 fn notes_say_how_to_get_an_image_unless_one_is_named() {
-    assert!(chart().notes().contains("Run `make install`"));
+    assert!(chart().notes().contains("make install REGISTRY="));
     for named in [
         "image.registry=registry.test",
         "image.repository=team/kuik",

@@ -142,7 +142,7 @@ fn upgrade_does_not_delete_several_empty_dirs_together() {
 #[ignore = "needs Helm"]
 fn repeated_upgrade_continues_where_kubernetes_waits_for_a_pod() {
     for chart in helms().into_iter().map(Chart::by) {
-        let chart = chart.set("registry.persistence.enabled=false");
+        let chart = chart.set("registry.persistence.enabled=false,image.registry=registry.test");
         let objects = chart.render();
         let template = &objects.of("StatefulSet").next().unwrap()["spec"]["template"];
         let running = |revisions: [&str; 3], unready: usize| {
@@ -191,7 +191,7 @@ fn repeated_upgrade_continues_where_kubernetes_waits_for_a_pod() {
 #[ignore = "needs Helm"]
 fn cache_nodes_without_volumes_are_replaced_one_after_the_other() {
     for chart in helms().into_iter().map(Chart::by) {
-        let chart = chart.set("registry.persistence.enabled=false");
+        let chart = chart.set("registry.persistence.enabled=false,image.registry=registry.test");
         assert_eq!(strategy(&chart), rolling(0), "a new installation, or Argo CD");
         for (first, partition) in [(true, 0), (false, 3)] {
             let running = cluster(&[first, true, true], Storage::EmptyDirs);
