@@ -33,6 +33,7 @@ fill() {
 # copy_manual DIRECTORY: copies the manual and the files that it links to, under their paths in the repository
 copy_manual() {
   mkdir -p "$1"
-  archive "$root" docs {README,SECURITY,CHANGELOG,CONTRIBUTING}.md LICENSE charts/kube-image-keeper/{README.md,values-ha.yaml} |
+  local values=("$root"/charts/kube-image-keeper/values-*.yaml)
+  archive "$root" docs {README,SECURITY,CHANGELOG,CONTRIBUTING}.md LICENSE charts/kube-image-keeper/README.md "${values[@]#"$root"/}" |
     tar --extract --no-same-owner --directory "$1"
 }

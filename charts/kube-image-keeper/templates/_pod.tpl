@@ -7,12 +7,15 @@ annotations:
   {{- if and (eq .component "proxy") (include "kuik.mirror" .root | fromJson) }}
   kuik.enix.io/mirror-report-port: {{ include "kuik.metricsPort" .root | quote }}
   {{- end }}
-  {{- /* Autoscalers may remove a cache node's Kubernetes node only if the cache node's data is on a volume. */}}
+  {{- /*
+  The Cluster Autoscaler may remove a cache node's Kubernetes node only if the cache node's data is on a volume. Karpenter's
+  do-not-disrupt is left out: it would put off evictions until a grace period ends, and Karpenter then ignores the PodDisruptionBudget.
+  */}}
   {{- $autoscalers := dict }}
   {{- if and (eq .component "registry") (include "kuik.persistent" .root) }}
   {{- $_ := set $autoscalers "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
   {{- else if eq .component "registry" }}
-  {{- $autoscalers = dict "cluster-autoscaler.kubernetes.io/safe-to-evict" "false" "karpenter.sh/do-not-disrupt" "true" }}
+  {{- $autoscalers = dict "cluster-autoscaler.kubernetes.io/safe-to-evict" "false" }}
   {{- end }}
   {{- with merge dict ($values.podAnnotations | default dict) $autoscalers }}
   {{- toYaml . | nindent 2 }}

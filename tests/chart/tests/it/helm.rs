@@ -80,6 +80,7 @@ impl Chart {
         }
         self.kubernetes(&cluster.version)
             .with(&["--dry-run=server", "--disable-openapi-validation"])
+            .set("image.registry=registry.test")
     }
 
     /// Adds an API version to those of Kubernetes.
@@ -214,11 +215,18 @@ impl Objects {
     }
 }
 
-/// Returns the values files to test: `values.yaml`, `values-ha.yaml`, and those in `ci/`.
+/// Returns the values files to test: those of the chart, and those in `ci/`.
 pub(super) fn scenarios() -> Vec<PathBuf> {
-    let listed = std::fs::read_dir(directory().join("ci")).expect("ci/");
-    let mut files: Vec<PathBuf> = listed.map(|entry| entry.expect("entry").path()).collect();
-    files.extend(["values.yaml", "values-ha.yaml"].map(|name| directory().join(name)));
+    let list = |path: PathBuf| std::fs::read_dir(path).expect("a directory");
+    let listed = list(directory()).chain(list(directory().join("ci")));
+    let is_values = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.contains("values") && name.ends_with(".yaml")
+    };
+    let mut files: Vec<PathBuf> = listed
+        .map(|entry| entry.expect("entry").path())
+        .filter(is_values)
+        .collect();
     files.sort();
     files
         .iter()

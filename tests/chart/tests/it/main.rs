@@ -10,6 +10,7 @@ mod cluster;
 mod configuration;
 mod files;
 mod helm;
+mod install;
 mod isolation;
 mod kube_image_keeper_v1;
 mod metrics;

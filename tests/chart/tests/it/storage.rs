@@ -221,8 +221,8 @@ fn autoscalers_may_not_remove_nodes_with_cache_nodes_without_volumes() {
         .map(|key| pod["metadata"]["annotations"][key].as_str());
         let is_cache_node = object["kind"] == "StatefulSet";
         assert_eq!(
-            values == [Some("false"), Some("true")],
-            is_cache_node,
+            values,
+            [is_cache_node.then_some("false"), None],
             "{}",
             object["metadata"]["name"]
         );

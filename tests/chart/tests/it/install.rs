@@ -1,0 +1,67 @@
+//! Tests of installs that cannot work, and of the values files for platforms.
+
+use serde_json::{Value, json};
+
+use super::chart;
+use super::cluster::Cluster;
+
+fn refusal(objects: &[Value], values: &str) -> Option<String> {
+    let cluster = Cluster::new("1.34.0", objects.to_vec());
+    chart().with_cluster(&cluster).set(values).text().err()
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn install_without_an_image_is_refused_with_the_command_that_works() {
+    let message = refusal(&[], "image.registry=kuik.invalid").unwrap();
+    assert!(message.contains("\n  make install REGISTRY="), "{message}");
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn install_whose_claims_nothing_can_bind_is_refused() {
+    let message = refusal(&[], "registry.persistence.enabled=true").unwrap();
+    assert!(
+        message.contains("--set registry.persistence.storageClass=NAME"),
+        "{message}"
+    );
+    let named = "registry.persistence.enabled=true,registry.persistence.storageClass=later";
+    assert_eq!(refusal(&[], named), None);
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn crds_of_another_release_are_refused_with_the_command_that_takes_them_over() {
+    let of_release = |name: &str| {
+        let annotations = json!({"meta.helm.sh/release-name": name, "meta.helm.sh/release-namespace": "kuik-system"});
+        [json!({
+            "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": "cachedimages.kuik.enix.io", "annotations": annotations},
+        })]
+    };
+    let message = refusal(&of_release("other"), "crds.install=true").unwrap();
+    let command = "kubectl annotate --overwrite crd cachedimages.kuik.enix.io meta.helm.sh/release-name=kuik ";
+    assert!(
+        message.contains(command) && message.contains("helm uninstall other"),
+        "{message}"
+    );
+    assert_eq!(refusal(&of_release("other"), "crds.install=false"), None);
+    assert_eq!(refusal(&of_release("kuik"), "crds.install=true"), None);
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn values_of_each_platform_combine_with_those_for_production_and_large_images() {
+    for (platform, expected) in [
+        ("eks-auto", "provisioner: ebs.csi.eks.amazonaws.com"),
+        ("talos", "pod-security.kubernetes.io/enforce: privileged"),
+        ("rke2", "/var/lib/rancher/rke2/agent/etc/containerd/certs.d"),
+    ] {
+        let files = ["production", "large-images", platform].map(|name| format!("values-{name}.yaml"));
+        let chart = files.iter().fold(chart(), |chart, file| chart.file(file));
+        let mode = if platform == "eks-auto" { "rewrite" } else { "mirror" };
+        let text = chart.set(&format!("mode={mode}")).text().unwrap();
+        assert!(text.contains(expected) && text.contains("storage: 500Gi"), "{platform}");
+        assert!(!text.contains("do-not-disrupt"), "{platform}");
+    }
+}
