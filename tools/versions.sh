@@ -21,6 +21,8 @@ NEW_DOCKER_SUITE=trixie
 
 # Always built with Go. Debian has containerd 1, and the test cluster runs both.
 CONTAINERD_VERSION=v2.3.4
+# The long tests also run the short tests on this Kubernetes, which conda-forge does not have.
+NEWEST_KUBERNETES_VERSION=v1.37.2
 # The peers of the benchmarks.
 DISTRIBUTION_VERSION=v3.1.1
 ETCD_VERSION=v3.6.14

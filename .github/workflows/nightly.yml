@@ -25,6 +25,7 @@ jobs:
           - make e2e ARGS="--share 6/8"
           - make e2e ARGS="--share 7/8"
           - make e2e ARGS="--share 8/8"
+          - "tools/setup newest && make e2e ARGS=newest::"
           - make chaos PROFILE=release ARGS="--duration 1h"
           - make chaos ARGS="--duration 20m --seed ${PROPTEST_RNG_SEED}1"
           - make chaos ARGS="--duration 10m --upgrade"
@@ -33,7 +34,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
-      options: --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
+      options: --init --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: 240
     env:
       PROPTEST_RNG_SEED: ${{ github.run_id }}

@@ -8,6 +8,9 @@ on:
 permissions:
   contents: read
 
+env:
+  REGISTRY_HOST: ghcr.io
+
 defaults:
   run:
     shell: bash
@@ -110,7 +113,7 @@ jobs:
       - name: Build the image, the chart and the krew manifest
         run: |
           tools/setup package
-          tools/package-release --image "ghcr.io/${GITHUB_REPOSITORY,,}" \
+          tools/package-release --image "$REGISTRY_HOST/${GITHUB_REPOSITORY,,}" \
             --url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME" \
             --programs amd64=programs-amd64 --programs arm64=programs-arm64 \
             --plugin darwin-arm64=programs-darwin-arm64/kubectl-kuik --plugin darwin-amd64=programs-darwin-amd64/kubectl-kuik \
@@ -143,17 +146,18 @@ jobs:
       - uses: sigstore/cosign-installer@d58896d6a1865668819e1d91763c7751a165e159 # v3.9.2
       - name: Log in
         run: |
-          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          # Writes Docker's configuration, which skopeo reads too.
+          cosign login "$REGISTRY_HOST" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          helm registry login "$REGISTRY_HOST" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
       - name: Push and sign the image
         run: |
-          name=ghcr.io/${GITHUB_REPOSITORY,,}
+          name=$REGISTRY_HOST/${GITHUB_REPOSITORY,,}
           skopeo copy --all --retry-times 3 --digestfile digest \
             "oci-archive:dist/kube-image-keeper-${GITHUB_REF_NAME#v}.oci.tar" "docker://$name:${GITHUB_REF_NAME#v}"
           cosign sign --yes "$name@$(cat digest)"
       - name: Push and sign the chart
         run: |
-          charts=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts
+          charts=$REGISTRY_HOST/${GITHUB_REPOSITORY_OWNER,,}/charts
           helm push dist/*.tgz "oci://$charts" 2>&1 | tee pushed
           cosign sign --yes "$charts/kube-image-keeper@$(sed -n 's/^Digest: //p' pushed)"
       - uses: anchore/sbom-action@e11c554f704a0b820cbf8c51673f6945e0731532
@@ -165,17 +169,22 @@ jobs:
       - name: Create the release
         run: |
           (cd dist && sha256sum sbom.spdx.json >>SHA256SUMS && sha256sum --check SHA256SUMS)
-          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes dist/*
+          # A version with a hyphen must not become the latest release, from which scripts download.
+          prerelease=$([[ $GITHUB_REF_NAME = *-* ]] && echo true || echo false)
+          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes --prerelease="$prerelease" dist/*
 
-  # GitHub Pages serves the branch gh-pages, which has only the manual of the latest release.
+  # GitHub Pages has only the manual of the latest release.
   site:
     needs: publish
     if: ${{ !contains(github.ref_name, '-') }}
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
     timeout-minutes: 15
+    environment: github-pages
     permissions:
-      contents: write
+      contents: read
+      pages: write
+      id-token: write
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - uses: ./.github/actions/prepare
@@ -183,12 +192,9 @@ jobs:
         env:
           # The 404 page is served at any depth, so it cannot use relative links.
           MDBOOK_OUTPUT__HTML__SITE_URL: /${{ github.event.repository.name }}/
-      - name: Push the site
-        run: |
-          export GIT_INDEX_FILE=$PWD/target/site.index
-          git --work-tree target/site add --all --force
-          commit=$(git -c user.name=release -c user.email=release@kuik.invalid commit-tree -m "Manual of $GITHUB_REF_NAME" "$(git write-tree)")
-          git push --force origin "$commit:refs/heads/gh-pages"
+      - uses: actions/upload-pages-artifact@56afc609e74202658d3ffba0e8f6dda462b719fa # v3.0.1
+        with: { path: target/site }
+      - uses: actions/deploy-pages@d6db90164ac5ed86f2b6aed7e0febac5b3c0c03e # v4.0.5
 
   # Fails while the packages are private, as they are after the first release: make them public, and run this job again.
   install:
@@ -201,6 +207,6 @@ jobs:
           version: v3.19.0
       - uses: helm/kind-action@a1b0e391336a6ee6713a0583f8c6240d70863de3 # v1.12.0
       - run: |
-          helm install kube-image-keeper "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts/kube-image-keeper" \
+          helm install kube-image-keeper "oci://$REGISTRY_HOST/${GITHUB_REPOSITORY_OWNER,,}/charts/kube-image-keeper" \
             --version "${GITHUB_REF_NAME#v}" --namespace kuik-system --create-namespace --wait --timeout 10m
           helm test kube-image-keeper --namespace kuik-system --logs

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
-      options: --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
+      options: --init --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2

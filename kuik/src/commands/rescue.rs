@@ -162,7 +162,9 @@ impl RescueArguments {
             }
             used.insert(node);
             let discarded = |error| {
-                format!("{error}. With discard_unpacked_layers, as on EKS and Talos, containerd keeps no layers")
+                format!(
+                    "{error}. With discard_unpacked_layers, as on EKS, GKE, Talos and kind, containerd keeps no layers"
+                )
             };
             found = match resolve(&*stores, &exact, &[]).await {
                 Ok(image) => Ok(image),

@@ -45,8 +45,9 @@ start_node() {
   start "$node" kubelet HTTP2_READ_IDLE_TIMEOUT_SECONDS=4 HTTP2_PING_TIMEOUT_SECONDS=3 \
     kubelet --config="$state/$node/kubelet.yaml" --kubeconfig="$pki/$node.kubeconfig" --hostname-override="$node" \
     --node-ip="$(node_address "$node")" --v=2
+  # With --masquerade-all, a pod reaches a Service's pod on its own node even if the machine has not loaded br_netfilter.
   start "$node" proxy kube-proxy --kubeconfig="$pki/proxy.kubeconfig" --hostname-override="$node" \
-    --cluster-cidr="$all_pods" --proxy-mode=iptables --conntrack-max-per-core=0 \
+    --cluster-cidr="$all_pods" --proxy-mode=iptables --masquerade-all --conntrack-max-per-core=0 \
     --conntrack-tcp-timeout-established=0s --conntrack-tcp-timeout-close-wait=0s --healthz-bind-address=127.0.0.1:10256
 }
 

@@ -5,10 +5,13 @@
 # The environment of all started programs. It contains nothing from the caller's environment.
 clean_environment=(env -i HOME=/root LANG=C.UTF-8 "PATH=$kubernetes:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 
+# start_time PID: fails if the process has ended. It may stay as a zombie for ever in a container whose first process reaps no orphans.
 start_time() {
   local stat
   stat=$(cat "/proc/$1/stat" 2>/dev/null) || return 1
   set -- ${stat##*) }
+  # The state, and the number of threads: the first thread is a zombie while the others are still ending.
+  [ "$1 ${18}" != "Z 1" ] || return 1
   echo "${20}"
 }
 
@@ -107,10 +110,12 @@ remove_cgroups() {
 
 # Creates the parent cgroup of a node, in every hierarchy of cgroups version 1, or in the only one of version 2.
 make_cgroups() {
-  local name=kuik-$cluster-$1 group
+  local name=kuik-$cluster-$1 group controller controllers
   if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
     mkdir -p "/sys/fs/cgroup/$name"
-    echo '+cpuset +cpu +io +memory +pids' >/sys/fs/cgroup/cgroup.subtree_control
+    # The kubelet requires every controller that it knows, even hugetlb.
+    read -ra controllers </sys/fs/cgroup/cgroup.controllers
+    for controller in "${controllers[@]}"; do echo "+$controller" >/sys/fs/cgroup/cgroup.subtree_control; done
     return
   fi
   for group in /sys/fs/cgroup/*/; do
@@ -127,7 +132,7 @@ watch_owner() {
   local time
   time=$(start_time "$1") || die "no process $1"
   # shellcheck disable=SC2016
-  setsid bash -c 'while [ "$(cut -d" " -f22 "/proc/$1/stat" 2>/dev/null)" = "$2" ]; do sleep 1; done; "$3" down; rm -f "$4"' \
+  setsid bash -c "$(declare -f start_time); "'while [ "$(start_time "$1")" = "$2" ]; do sleep 1; done; "$3" down; rm -f "$4"' \
     owner "$1" "$time" "$here/cluster" "$state.lock" >/dev/null 2>&1 </dev/null 9>&- &
   disown
 }

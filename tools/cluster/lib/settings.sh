@@ -32,7 +32,9 @@ set_addresses() {
 }
 set_addresses "$(cat "$state/ip" 2>/dev/null || echo 4)"
 
-kubernetes=$KUIK_CACHE/kubernetes-$KUBERNETES_VERSION
+# A cluster keeps the version with which it was created.
+kubernetes_version=$(cat "$state/kubernetes" 2>/dev/null || echo "${KUIK_KUBERNETES:-$KUBERNETES_VERSION}")
+kubernetes=$KUIK_CACHE/kubernetes-${kubernetes_version/newest/$NEWEST_KUBERNETES_VERSION}
 containerd2=$KUIK_CACHE/containerd-$CONTAINERD_VERSION
 cni=/usr/lib/cni
 coredns=$KUIK_CACHE/coredns-$COREDNS_VERSION
@@ -52,6 +54,7 @@ node_names() { seq -f 'n%g' "$(cat "$state/nodes")"; }
 
 require_tools() {
   local path
+  [ "$kubernetes_version" != newest ] || [ -d "$kubernetes" ] || die "no $kubernetes: run tools/setup newest"
   for path in "$kubernetes" "$containerd2" "$cni" "$coredns" "$helm" "$helm4" "$images"; do
     [ -d "$path" ] || die "no $path: run tools/setup cluster"
   done
@@ -72,6 +75,7 @@ remember() {
   echo "$2" >"$state/containerd"
   echo "$3" >"$state/storage"
   echo "$4" >"$state/ip"
+  echo "$kubernetes_version" >"$state/kubernetes"
   set_addresses "$4"
   echo "$1" >"$state/nodes"
 }

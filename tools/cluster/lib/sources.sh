@@ -36,6 +36,23 @@ YAML
   wait_for 10 "registry $1" answers "${registry_address[$1]}" 80
 }
 
+# serve_tls login|open|off: a second server for the images of `system`, as a registry to which a release is published
+serve_tls() {
+  local host=$state/sources address=${registry_address[system]} auth=
+  stop sources system-tls
+  [ "$1" != off ] || return 0
+  [ "$1" = open ] || auth="auth: {htpasswd: {realm: system, path: $host/htpasswd}}"
+  certify system /CN=system "DNS:system.$domain"
+  cat >"$host/system-tls.yml" <<YAML
+version: 0.1
+storage: {filesystem: {rootdirectory: $host/system}}
+http: {addr: "$(in_url "$address"):443", tls: {certificate: $pki/system.crt, key: $pki/system.key}}
+$auth
+YAML
+  start sources system-tls docker-registry serve "$host/system-tls.yml"
+  wait_for 10 "registry system with TLS" answers "$address" 443
+}
+
 # answers ADDRESS PORT: succeeds if something listens there
 answers() { enter sources bash -c "exec 3<>/dev/tcp/$1/$2"; }
 

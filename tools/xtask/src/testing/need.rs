@@ -40,12 +40,14 @@ pub(super) enum Need {
     Kubernetes,
     /// A cluster of `tools/cluster`, whose nodes and registries a test can stop.
     TestCluster,
+    /// A second version of Kubernetes for the test cluster, which takes minutes to build.
+    NewestKubernetes,
     /// The commits of earlier releases, to build their programs.
     Releases,
 }
 
 /// The words for each requirement in a label.
-const NAMES: [(&str, Need); 16] = [
+const NAMES: [(&str, Need); 17] = [
     ("root", Need::Root),
     ("namespaces", Need::Namespaces),
     ("IPv6", Need::Ipv6),
@@ -61,6 +63,7 @@ const NAMES: [(&str, Need); 16] = [
     ("cross compilers", Need::CrossCompilers),
     ("Kubernetes", Need::Kubernetes),
     ("the test cluster", Need::TestCluster),
+    ("the newest Kubernetes", Need::NewestKubernetes),
     ("earlier releases", Need::Releases),
 ];
 
@@ -111,6 +114,10 @@ impl Need {
                 Some(format!("needs the test cluster: unset {KUBECONFIG_VARIABLE}"))
             }
             Self::Kubernetes | Self::TestCluster => Self::Namespaces.obstacle().or_else(|| Self::ApiServer.obstacle()),
+            Self::NewestKubernetes => Self::TestCluster.obstacle().or_else(|| {
+                let is_built = is_installed("KUIK_NEWEST_KUBERNETES");
+                unless(is_built, "needs the newest Kubernetes: run tools/setup newest")
+            }),
             Self::Releases => unless(
                 RELEASES
                     .iter()
