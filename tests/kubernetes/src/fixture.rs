@@ -25,6 +25,12 @@ const OWN_CLUSTER: [&str; 4] = ["--nodes", "3", "--containerd", "mixed"];
 /// The same cluster without IPv4.
 const OWN_CLUSTER_OF_IPV6: [&str; 6] = ["--nodes", "3", "--containerd", "mixed", "--ip", "6"];
 
+/// The cluster for the newest Kubernetes, which does not support containerd 1.6.
+const NEWEST_CLUSTER: [&str; 4] = ["--nodes", "3", "--containerd", "2"];
+
+/// Environment variable of `tools/cluster` that selects the newest Kubernetes.
+pub const KUBERNETES_VARIABLE: &str = "KUIK_KUBERNETES";
+
 /// Environment variable with the image of the tests' pods, for clusters that the tests did not create.
 const APP_IMAGE_VARIABLE: &str = "KUIK_E2E_APP_IMAGE";
 
@@ -48,7 +54,7 @@ impl Fixture {
     /// # Panics
     /// If the cluster or kuik does not start, with the reason.
     pub fn with_kuik() -> Self {
-        Self::any(&OWN_CLUSTER).install_kuik()
+        Self::any(&own_cluster()).install_kuik()
     }
 
     /// As [`Fixture::with_kuik`], but only on a cluster of `tools/cluster`, whose nodes and registries tests can stop.
@@ -85,7 +91,7 @@ impl Fixture {
     /// # Panics
     /// If the cluster does not start, with the reason.
     pub fn bare_own() -> Self {
-        Self::own(&OWN_CLUSTER)
+        Self::own(&own_cluster())
     }
 
     fn own(arguments: &[&str]) -> Self {
@@ -200,6 +206,10 @@ impl Drop for Fixture {
             self.must(self.hand_over());
         }
     }
+}
+
+fn own_cluster() -> [&'static str; 4] {
+    std::env::var_os(KUBERNETES_VARIABLE).map_or(OWN_CLUSTER, |_newest| NEWEST_CLUSTER)
 }
 
 fn start(cluster: &Cluster, arguments: &[&str], run: String) -> Result<Handover> {

@@ -297,7 +297,8 @@ impl Infrastructure {
         )
     }
 
-    /// Runs a program that was built with this test in the network of the control plane, until the recording ends.
+    /// Runs a program in the network of the control plane, until the recording ends. A relative path names a program that
+    /// was built with this test.
     ///
     /// # Errors
     /// If it cannot be started.

@@ -66,7 +66,12 @@ impl Installer {
         } else {
             let command = ["uninstall", RELEASE, "--ignore-not-found", "--namespace", NAMESPACE];
             let wait = ["--wait", "--timeout", "100s"];
-            self.helm(cluster, &[command.as_slice(), &wait].concat())?;
+            let uninstall = || self.helm(cluster, &[command.as_slice(), &wait].concat());
+            // The first attempt stops if a test has left a pod that always pulls.
+            match uninstall() {
+                Err(error) if error.to_string().contains("The uninstall has stopped") => uninstall()?,
+                first => first?,
+            };
         }
         wait::until(DELETE_DEADLINE, "the proxies' namespace to be deleted", || {
             let found = cluster.kubectl(&["get", "namespace", PROXY_NAMESPACE, "--ignore-not-found"])?;
@@ -85,7 +90,11 @@ impl Installer {
         Ok(())
     }
 
-    fn helm(self, cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+    /// Runs this version of Helm, and returns what it printed.
+    ///
+    /// # Errors
+    /// If it fails, with its message.
+    pub fn helm(self, cluster: &Cluster, arguments: &[&str]) -> Result<String> {
         match self {
             Self::Helm3 | Self::PlainYaml => cluster.helm(arguments),
             Self::Helm4 => cluster.helm4(arguments),

@@ -24,7 +24,7 @@ mod shell;
 pub mod wait;
 
 pub use cluster::Cluster;
-pub use fixture::Fixture;
+pub use fixture::{Fixture, KUBERNETES_VARIABLE};
 pub use infrastructure::{Infrastructure, Source};
 pub use installer::Installer;
 pub use kuik::{Kuik, READY_DEADLINE, wait_ready};

@@ -1,5 +1,6 @@
 //! The long tests on Kubernetes.
 
+mod admission;
 mod archives;
 mod backup;
 mod balance;
@@ -11,6 +12,7 @@ mod dashboard;
 mod disks;
 mod drains;
 mod drill;
+mod failed_installs;
 mod fallback;
 mod figures;
 mod freshness;
@@ -19,6 +21,7 @@ mod issuer;
 mod leak;
 mod mirror_mode;
 mod mirrors;
+mod newest;
 mod nodes;
 pub(crate) mod object_store;
 mod only_copies;
@@ -26,6 +29,7 @@ mod outlook;
 mod page;
 mod prefetch;
 mod private;
+mod publishing;
 mod releases;
 mod rollouts;
 mod runtimes;

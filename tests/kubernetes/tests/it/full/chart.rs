@@ -14,11 +14,21 @@ const CHART: &str = "../../charts/kube-image-keeper";
 #[test]
 #[ignore = "long: 90 s, needs the test cluster"]
 fn chart_installs_with_a_values_file_of_v1() {
-    let values = std::fs::canonicalize(V1_VALUES).unwrap();
+    pod_starts_with(V1_VALUES, "v1-values");
+}
+
+#[test]
+#[ignore = "long: 90 s, needs the test cluster"]
+fn chart_installs_with_the_values_for_production() {
+    pod_starts_with(&format!("{CHART}/values-production.yaml"), "production");
+}
+
+fn pod_starts_with(values: &str, name: &str) {
+    let values = std::fs::canonicalize(values).unwrap();
     let values = ["--values", values.to_str().unwrap()];
     let mut fixture = Fixture::own_with_values(&values);
-    let image = fixture.must(fixture.infra().publish(Source::Public, "v1-values:1"));
-    let pod = Pod::new("v1-values", &image);
+    let image = fixture.must(fixture.infra().publish(Source::Public, &format!("{name}:1")));
+    let pod = Pod::new(name, &image);
     fixture.must(fixture.cluster().start(&pod, RUNNING));
     let found = fixture.must(fixture.cluster().pod(&pod));
     assert_eq!(fixture.must(image_of(&found)), format!("localhost:7439/{image}"));
@@ -33,8 +43,10 @@ fn rendered_manifests_pass_strict_validation() {
     let fixture = Fixture::with_kuik();
     let chart = std::fs::canonicalize(CHART).unwrap();
     let version = fixture.must(fixture.cluster().version());
-    for values in ["values.yaml", "values-ha.yaml"] {
-        let values = chart.join(values);
+    let files = std::fs::read_dir(&chart).unwrap().map(|entry| entry.unwrap().path());
+    for values in
+        files.filter(|path| path.extension().is_some_and(|end| end == "yaml") && !path.ends_with("Chart.yaml"))
+    {
         let rendered = fixture.must(fixture.cluster().helm(&[
             "template",
             "--kube-version",
@@ -90,7 +102,7 @@ spec: {{attachRequired: true}}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {{name: kuik-data-another-kube-image-keeper-registry-0, namespace: default}}
-spec: {{storageClassName: nowhere, accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}
+spec: {{storageClassName: newest, accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}
 "#
     )
 }
@@ -101,7 +113,8 @@ fn claims_volumes(cluster: &Cluster, values: &[&str]) -> Result<bool> {
     let chart = chart.to_string_lossy();
     let version = cluster.version()?;
     let command = ["template", "--kube-version", &version, "another", &chart];
-    let lookups = ["--namespace", "default", "--dry-run=server"];
+    let own = "--set=image.registry=system.kuik.test,crds.install=false";
+    let lookups = ["--namespace", "default", "--dry-run=server", own];
     let rendered = cluster.helm(&[command.as_slice(), &lookups, values].concat())?;
     Ok(rendered.contains("volumeClaimTemplates:"))
 }

@@ -128,7 +128,7 @@ fn new_installation_on_the_old_bucket_keeps_its_images_and_their_pins() {
 }
 
 /// Pulls a new image, and waits until it is in the store. A dozen do not fit on the disks.
-fn store_image(fixture: &Fixture, node: &str, number: u32) -> Result<String> {
+pub(super) fn store_image(fixture: &Fixture, node: &str, number: u32) -> Result<String> {
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = infra.publish_sized(Source::Public, &format!("stored:{number}"), 25)?;
     infra.pull(node, &format!("localhost:7439/{image}"))?;
@@ -220,11 +220,11 @@ impl Store {
         cluster.kubectl(&["delete", "pod/store", "service/store"]).map(drop)
     }
 
-    fn pod(&self) -> Pod {
+    pub(super) fn pod(&self) -> Pod {
         Pod::new("store", &self.image).on(&self.node)
     }
 
-    fn start(&self, cluster: &Cluster) -> Result<()> {
+    pub(super) fn start(&self, cluster: &Cluster) -> Result<()> {
         let mut manifest = self.pod().manifest();
         let paths = [
             ("weed", self.program.as_str()),

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::full::freshness::digest_run;
 use crate::full::mirror_mode::{PREPEND, preflight};
+use crate::full::object_store::{self, Store, store_image, wait_saved};
 use crate::full::{CACHED, READY};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -221,4 +222,82 @@ fn bypassing_registry_is_reported(fixture: &Fixture) -> Result<()> {
         "{failed}"
     );
     Ok(())
+}
+
+#[test]
+#[ignore = "long: 330 s, needs the test cluster and an object store"]
+fn pods_get_what_kuik_says_while_the_bucket_is_down() {
+    let mut fixture = Fixture::own_with_values(&["--set", object_store::VALUES]);
+    fixture.must(compare_around_an_outage_of_the_bucket(&fixture));
+    fixture.must(Store::remove(fixture.cluster()));
+    fixture.remove_kuik();
+}
+
+fn compare_around_an_outage_of_the_bucket(fixture: &Fixture) -> Result<()> {
+    let (cluster, infra, nodes) = (fixture.cluster(), fixture.infra(), fixture.cluster().nodes()?);
+    let store = Store::new(fixture)?;
+    store.install(fixture)?;
+    // These images exceed the quota, so only the bucket keeps the first.
+    let images = (0..13).map(|number| store_image(fixture, &nodes[0], number));
+    let images = images.collect::<Result<Vec<String>>>()?;
+    let (in_bucket, on_disk) = (&images[0], &images[12]);
+    for image in [in_bucket, on_disk] {
+        let spec = serde_json::json!({"sourceImage": image});
+        let name = image.replace(['/', ':'], "-");
+        cluster.apply(&serde_json::json!({
+            "apiVersion": "kuik.enix.io/v1alpha1", "kind": "CachedImage", "metadata": {"name": name}, "spec": spec,
+        }))?;
+        cluster.wait_cached(image, CACHED)?;
+    }
+
+    infra.stop_sources()?;
+    cluster.delete(&store.pod())?;
+    compare_row(fixture, in_bucket, &nodes[1], false)?;
+    compare_row(fixture, on_disk, &nodes[1], true)?;
+    store.start(cluster)?;
+    wait_saved(cluster)?;
+    compare_row(fixture, in_bucket, &nodes[2], true)?;
+
+    // No pull follows the outage.
+    wait_listed(fixture, on_disk, |row| row["stale"] == true)?;
+    infra.start_sources()?;
+    for image in [in_bucket, on_disk] {
+        wait_listed(fixture, image, |row| row["stale"] != true)?;
+    }
+    let status: Value = serde_json::from_str(&cluster.kubectl_kuik(&["status", "--output=json"])?)?;
+    ensure!(status["sources"] == serde_json::json!([]), "{}", status["sources"]);
+    cluster.wait_for(
+        &["cachedimage", &on_disk.replace(['/', ':'], "-")],
+        "confirmed",
+        CACHED,
+        |object| object["status"]["availableUpstream"] == true,
+    )?;
+    cluster.kubectl(&["delete", "cachedimages", "--all"]).map(drop)
+}
+
+/// Waits until the plugin and all conditions of the CachedImage say `is_served`, and checks that with a pod.
+fn compare_row(fixture: &Fixture, image: &str, node: &str, is_served: bool) -> Result<()> {
+    let cluster = fixture.cluster();
+    wait_listed(fixture, image, |row| row["complete"] == is_served)?;
+    let object = ["cachedimage", &image.replace(['/', ':'], "-")];
+    cluster.wait_for(&object, "as the plugin says", CACHED, |object| {
+        let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
+        let holds = |kind| {
+            conditions
+                .iter()
+                .any(|one| one["type"] == kind && one["status"] == "True")
+        };
+        let names_the_cause = conditions
+            .iter()
+            .any(|one| one.to_string().contains("[ObjectStoreDown]"));
+        [holds("Cached"), holds("ServedInOutage"), !names_the_cause] == [is_served; 3] && (is_served || !holds("Ready"))
+    })?;
+    let pod = Pod::new("row", image).on(node);
+    cluster.apply(&pod.manifest())?;
+    let has_result = |pod: &Value| pod["status"]["phase"] == "Running" || pod.to_string().contains("ImagePullBackOff");
+    cluster.wait_for(&["pod", "row"], "running or failing", READY, has_result)?;
+    let runs = cluster.pod(&pod)?["status"]["phase"] == "Running";
+    println!("{image}: kuik says served: {is_served}, the pod runs: {runs}");
+    ensure!(runs == is_served);
+    cluster.delete(&pod)
 }
