@@ -25,7 +25,6 @@ jobs:
           - make e2e ARGS="--share 6/8"
           - make e2e ARGS="--share 7/8"
           - make e2e ARGS="--share 8/8"
-          - "tools/setup newest && make e2e ARGS=newest::"
           - make chaos PROFILE=release ARGS="--duration 1h"
           - make chaos ARGS="--duration 20m --seed ${PROPTEST_RNG_SEED}1"
           - make chaos ARGS="--duration 10m --upgrade"

@@ -21,7 +21,7 @@ use crate::policy_file::CurrentPolicy;
 use crate::prefetched::Prefetched;
 use crate::proxy_coverage::ProxyCoverage;
 use crate::review::{DeletedPod, PodRequest};
-use crate::rewrite::{self, Admissions, Decision, Rewriting, Rules, Subject};
+use crate::rewrite::{self, Admissions, Decision, Operation, Rewriting, Rules, Subject};
 use crate::scope::Scope;
 use crate::trials::{Trial, Trials, is_trial};
 
@@ -177,6 +177,10 @@ impl Reviewer {
         let Some(trial) = Trial::new(namespace, subject, object, [&original.patch, &rewritten.patch]) else {
             return original;
         };
+        // Such an update changes no image. With the original images, it would restart the containers.
+        if matches!(&subject.operation, Operation::Update { old } if trial.keeps_images_of(old)) {
+            return rewritten;
+        }
         let objection = self.trials.objection(trial, deadline - DECISION_TIME).await;
         objection.map_or(rewritten, left_alone)
     }

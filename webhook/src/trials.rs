@@ -4,7 +4,8 @@
 //! API describes such rules, so the webhook makes a trial: it repeats the request as two dry runs, with and without
 //! rewriting, and compares the results. A pod is rewritten only if its trial has passed.
 //!
-//! The pods of one owner share a trial for a minute. While the API server does not answer, the last verdict applies.
+//! The pods of one owner share a trial for a minute. While the API server does not answer, the last verdict applies:
+//! that of the owner, or else that of any owner with the same images in the namespace.
 
 mod dry_run;
 mod verdict;
@@ -32,6 +33,8 @@ const VERDICTS_MAX: usize = 4096;
 const TRIALS_MAX: usize = 16;
 /// Timeout of a trial. The review does not wait for that long, but the owner's next pods get the verdict.
 const TRIAL_DEADLINE: Duration = Duration::from_secs(10);
+/// A trial that cannot start within this time is dropped. It would end after its review, and only delay later trials.
+const QUEUE_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Runs trials and caches their verdicts.
 pub(crate) struct Trials {
@@ -41,6 +44,15 @@ pub(crate) struct Trials {
     /// Hashes what the pods that share a trial have in common. Its keys are random, so nobody can make two trials collide.
     hasher: RandomState,
     entries: Arc<Entries>,
+}
+
+/// The entries that a trial uses.
+#[derive(Clone, Copy)]
+struct Keys {
+    /// Shared by the pods of one owner that have the same images and secrets.
+    owner: u64,
+    /// The same for all owners.
+    images: u64,
 }
 
 struct Entries(Mutex<LruCache<u64, Entry>>);
@@ -71,31 +83,34 @@ impl Trials {
     /// Returns why the pod must not be rewritten; `None` if its trial has passed.
     pub(crate) async fn objection(&self, trial: Trial, deadline: Instant) -> Option<String> {
         let client = self.client.clone()?;
-        let key = self.hasher.hash_one(trial.shared_by());
+        let images = self.hasher.hash_one(trial.request_and_images());
+        let owner = self.hasher.hash_one((images, trial.owner()));
         let run = async move { trial.run(&client).await };
-        self.verdict(key, run, deadline).await.objection()
+        self.verdict(Keys { owner, images }, run, deadline).await.objection()
     }
 
     async fn verdict(
         &self,
-        key: u64,
+        keys: Keys,
         run: impl Future<Output = Verdict> + Send + 'static,
         deadline: Instant,
     ) -> Verdict {
-        let mut entry = self.current_entry(key, run);
+        let mut entry = self.current_entry(keys, run);
         let _late = timeout_at(deadline, entry.verdict.wait_for(Option::is_some))
             .await
             .is_err();
         entry.last_answer()
     }
 
-    /// Returns the entry of `key`. Starts the trial `run` unless a trial is running or its verdict is still valid.
-    fn current_entry(&self, key: u64, run: impl Future<Output = Verdict> + Send + 'static) -> Entry {
+    /// Returns the owner's entry. Starts the trial `run` unless a trial is running or its verdict is still valid.
+    fn current_entry(&self, keys: Keys, run: impl Future<Output = Verdict> + Send + 'static) -> Entry {
         let (mut entries, now) = (self.entries.lock(), Instant::now());
-        let earlier = match entries.get(&key) {
+        let earlier = match entries.get(&keys.owner) {
             Some(entry) if now < entry.valid_until => return entry.clone(),
             Some(entry) => entry.last_answer(),
-            None => Verdict::Unanswered,
+            None => entries
+                .get(&keys.images)
+                .map_or(Verdict::Unanswered, Entry::last_answer),
         };
         let (sender, verdict) = watch::channel(None);
         let entry = Entry {
@@ -103,16 +118,16 @@ impl Trials {
             verdict,
             earlier,
         };
-        entries.put(key, entry.clone());
+        entries.put(keys.owner, entry.clone());
+        entries.put(keys.images, entry.clone());
         let (running, entries) = (Arc::clone(&self.running), Arc::clone(&self.entries));
         self.tasks.spawn("trial", async move {
-            let in_turn = async {
-                let _permit = running.acquire().await;
-                run.await
+            let verdict = match timeout(QUEUE_DEADLINE, running.acquire()).await {
+                Ok(_permit) => timeout(TRIAL_DEADLINE, run).await.unwrap_or(Verdict::Unanswered),
+                Err(_busy) => Verdict::Unanswered,
             };
-            let verdict = timeout(TRIAL_DEADLINE, in_turn).await.unwrap_or(Verdict::Unanswered);
             if !verdict.is_lasting()
-                && let Some(entry) = entries.lock().peek_mut(&key)
+                && let Some(entry) = entries.lock().peek_mut(&keys.owner)
             {
                 entry.valid_until = Instant::now();
             }
@@ -151,11 +166,17 @@ mod tests {
 
     /// Reviews a pod whose trial would end with `verdict` after `seconds`.
     async fn review(trials: &Trials, seconds: u64, verdict: Verdict) -> Verdict {
+        review_of(1, trials, seconds, verdict).await
+    }
+
+    async fn review_of(owner: u64, trials: &Trials, seconds: u64, verdict: Verdict) -> Verdict {
         let run = async move {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             verdict
         };
-        trials.verdict(1, run, Instant::now() + REVIEW).await
+        trials
+            .verdict(Keys { owner, images: 0 }, run, Instant::now() + REVIEW)
+            .await
     }
 
     fn failed() -> Verdict {
@@ -189,6 +210,16 @@ mod tests {
         }
         tokio::time::sleep(TRIAL_DEADLINE).await;
         assert_eq!(review(&trials, 0, failed()).await, failed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn storm_of_jobs_with_known_images_is_rewritten_and_leaves_no_backlog() {
+        let trials = trials();
+        review(&trials, 0, Verdict::Passed).await;
+        let storm = (2..1000).map(|owner| review_of(owner, &trials, 2, Verdict::Passed));
+        let verdicts = futures::future::join_all(storm).await;
+        assert!(verdicts.iter().all(|verdict| *verdict == Verdict::Passed));
+        assert_eq!(review_of(1000, &trials, 0, failed()).await, failed());
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,12 +1,13 @@
 //! Runs on the leader: checks stale tags again, so that a tag does not stay stale until its next pull.
 //!
-//! A round ends for a registry at the first check that fails. So a registry that is still down gets one check in each
-//! round, however many of its tags are stale.
+//! A round ends for a registry at the first check that gets no answer. So a registry that is still down gets one check in
+//! each round, however many of its tags are stale. A tag that its registry refuses or lacks is checked ever more rarely.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use daemon::policy_timer::scaled;
 use futures::future::join_all;
 use meta::{ReadError, view};
@@ -15,7 +16,9 @@ use raft::MetaHandle;
 use tokio::time::{Instant, timeout};
 use upstream::Work;
 
+use crate::error::PullError;
 use crate::pull::tags::Tags;
+use crate::retries::Retries;
 use crate::sources::Sources;
 use crate::worker::{Next, Worker, WorkerError};
 
@@ -27,11 +30,15 @@ const PER_REGISTRY_MAX: usize = 1000;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a round, as a multiple of the time that reading all tags took.
 const PAUSE_FACTOR: u32 = 200;
+/// The pauses of a tag that its registry refuses or lacks, and the maximum number of such tags that are remembered.
+const REFUSED_BACKOFF: Backoff = Backoff::new(Duration::from_mins(5), Duration::from_hours(24));
+const REFUSED_MAX: usize = 10_000;
 
 pub(crate) struct StaleTags {
-    pub metadata: MetaHandle,
-    pub sources: Arc<Sources>,
-    pub tags: Arc<Tags>,
+    metadata: MetaHandle,
+    sources: Arc<Sources>,
+    tags: Arc<Tags>,
+    refused: Mutex<Retries<(Repository, Tag)>>,
 }
 
 impl Worker for StaleTags {
@@ -52,6 +59,19 @@ impl Worker for StaleTags {
 }
 
 impl StaleTags {
+    pub(crate) fn new(metadata: MetaHandle, sources: Arc<Sources>, tags: Arc<Tags>) -> Self {
+        Self {
+            metadata,
+            sources,
+            tags,
+            refused: Mutex::new(Retries::new(REFUSED_BACKOFF, REFUSED_MAX)),
+        }
+    }
+
+    fn refused(&self) -> MutexGuard<'_, Retries<(Repository, Tag)>> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn is_leader(&self) -> bool {
         self.metadata.status().borrow().is_leader()
     }
@@ -84,17 +104,19 @@ impl StaleTags {
     /// Checks the tags of one registry in a random order, so that a tag that always fails does not block the others.
     async fn check(&self, mut tags: Vec<(Repository, Tag)>) {
         fastrand::shuffle(&mut tags);
-        for (repository, tag) in tags {
+        for stale in tags {
+            if !self.is_leader() || !self.refused().try_now(&stale, Instant::now()) {
+                continue;
+            }
+            let (repository, tag) = &stale;
             let in_turn = async {
-                let _pass = self
-                    .sources
-                    .gate_for(&repository, None)
-                    .enter(Work::Routine, None)
-                    .await;
-                self.tags.refresh(&repository, &tag, true).await
+                let _pass = self.sources.gate_for(repository, None).enter(Work::Routine, None).await;
+                self.tags.refresh(repository, tag, true).await
             };
-            if !self.is_leader() || !matches!(timeout(CHECK_TIMEOUT, in_turn).await, Ok(Ok(()))) {
-                return;
+            match timeout(CHECK_TIMEOUT, in_turn).await {
+                Ok(Ok(())) => self.refused().forget(&stale),
+                Ok(Err(PullError::NotFound | PullError::Denied(_))) => {}
+                Ok(Err(_)) | Err(_) => return self.refused().forget(&stale),
             }
         }
     }

@@ -173,11 +173,8 @@ impl Domain {
         if let Some(interval) = config.freshness.check_interval() {
             base.workers.start(RegularChecks::new(&source_checks(base), interval));
         }
-        base.workers.start(StaleTags {
-            metadata: base.metadata.clone(),
-            sources: Arc::clone(&base.sources),
-            tags: Arc::clone(&tags),
-        });
+        let stale_tags = StaleTags::new(base.metadata.clone(), Arc::clone(&base.sources), Arc::clone(&tags));
+        base.workers.start(stale_tags);
         let bucket = bucket.map(|(bucket, _read_times)| bucket);
         let status_log = start_desired(base, (&blobs, bucket.clone()), &manifests, &tags, completion);
         let is_on_one_machine = config.listen.registry.ip().is_loopback();

@@ -43,7 +43,11 @@
 {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "kuik-data-%s-registry-0" $fullname) }}
 {{- $class := dig "spec" "storageClassName" "" $claim }}
 {{- if and $class (eq (dig "status" "phase" "" $claim) "Pending") (ne $class (toString $persistence.storageClass)) (include "kuik.persistent" .) }}
-{{- if not (lookup "storage.k8s.io/v1" "StorageClass" "" $class) }}
+{{- $hasData := false }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- $hasData = or $hasData (and (hasPrefix "kuik-data-" .metadata.name) (ne (dig "status" "phase" "" .) "Pending")) }}
+{{- end }}
+{{- if not (or $hasData (lookup "storage.k8s.io/v1" "StorageClass" "" $class)) }}
 {{- $uninstall := ternary (printf "  helm uninstall %s --namespace %s\n" .Release.Name .Release.Namespace) "" (not (empty $existing)) }}
 {{- fail (printf "\n\nregistry.persistence: the claim %[1]s of an earlier install waits for the StorageClass %[2]s, which does not exist. Create that class, or start again with new claims:\n\n%[3]s  kubectl --namespace %[4]s delete persistentvolumeclaims --selector app.kubernetes.io/component=registry,app.kubernetes.io/instance=%[5]s\n" $claim.metadata.name $class $uninstall .Release.Namespace .Release.Name) }}
 {{- end }}

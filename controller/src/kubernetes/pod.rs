@@ -72,7 +72,7 @@ pub(crate) struct PodFacts {
     pub(crate) secret_refs: Arc<PullSecretRefs>,
     /// Whether the pod succeeded or failed. It pulls no more images.
     pub(crate) finished: bool,
-    /// Whether the pod has finished, and still has a finalizer.
+    /// Whether the pod has finished, and keeps a finalizer that should be gone: that of Jobs, or any while it is deleted.
     pub(crate) is_held: bool,
     /// Whether it is in one of kuik's namespaces.
     pub(crate) is_ours: bool,
@@ -236,6 +236,8 @@ impl Proxies {
 
 /// Annotation of mirror pods, which a kubelet creates for its static pods.
 const ANNOTATION_MIRROR: &str = "kubernetes.io/config.mirror";
+/// The finalizer that the Job controller removes once it has counted a finished pod.
+const FINALIZER_JOB: &str = "batch.kubernetes.io/job-tracking";
 /// Label with the kuik component of a pod.
 pub(crate) const LABEL_COMPONENT: &str = "app.kubernetes.io/component";
 /// Value of that label for proxies.
@@ -272,13 +274,14 @@ pub(crate) fn reduce(pod: &Pod, proxies: &Proxies) -> Option<(PodKey, PodFacts)>
             .collect(),
     };
     let finished = matches!(phase, "Succeeded" | "Failed");
+    let is_due = |finalizer: &String| finalizer == FINALIZER_JOB || metadata.deletion_timestamp.is_some();
     let facts = PodFacts {
         uid: metadata.uid.clone().unwrap_or_default(),
         version: metadata.resource_version.clone().unwrap_or_default(),
         node: spec.node_name.clone().unwrap_or_default(),
         secret_refs: Arc::new(secret_refs),
         finished,
-        is_held: finished && !finalizers.is_empty(),
+        is_held: finished && finalizers.iter().any(is_due),
         is_ours: is_beside_proxies || *key.namespace == *proxies.release_namespace,
         is_proxy,
         is_ready_proxy: is_proxy && is_ready(status) && metadata.deletion_timestamp.is_none(),

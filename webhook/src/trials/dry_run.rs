@@ -7,6 +7,7 @@ use kube::Client;
 use kube::api::PostParams;
 use kube::core::Request;
 use proto::pod::LABEL_CACHING_POLICY;
+use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -16,6 +17,8 @@ use crate::rewrite::{Operation, Subject};
 
 /// Annotation of the pods in the webhook's own dry runs.
 const ANNOTATION_TRIAL: &str = "kuik.enix.io/trial";
+/// The status codes of a busy API server. With any other code, a rule may have refused the pod: a broken webhook causes a 500.
+const NO_ANSWER: [u16; 4] = [409, 429, 503, 504];
 const EPHEMERAL: &str = "ephemeralcontainers";
 
 /// A request under review, with and without rewriting.
@@ -67,10 +70,20 @@ impl Trial {
         })
     }
 
-    /// Returns what all pods with the same verdict have in common.
-    pub(super) fn shared_by(&self) -> impl Hash {
+    /// Returns what the pods of an owner must have in common to share a verdict.
+    pub(super) fn request_and_images(&self) -> impl Hash {
         let pulls = [&self.original, &self.rewritten].map(Pulls::of);
-        (&self.namespace, self.verb, &self.owner, pulls)
+        (&self.namespace, self.verb, pulls)
+    }
+
+    pub(super) fn owner(&self) -> &str {
+        &self.owner
+    }
+
+    /// Whether the rewritten pod has the images that `old` has already, as after a second `kubectl apply`.
+    pub(crate) fn keeps_images_of(&self, old: &Pod) -> bool {
+        let is_kept = |pod: Pod| pod.images().iter().all(|new| old.image_of(new) == Some(new.image));
+        Pod::deserialize(&self.rewritten).is_ok_and(is_kept)
     }
 
     pub(super) async fn run(&self, client: &Client) -> Verdict {
@@ -93,7 +106,7 @@ impl Trial {
     async fn send(&self, client: &Client, pod: &Value) -> DryRun {
         let answer = match self.request(client, pod).await {
             Ok(admitted) => Pulls::of(&admitted).map_or(Answer::None, Answer::Admitted),
-            Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => Answer::Refused(status.message),
+            Err(kube::Error::Api(status)) if !NO_ANSWER.contains(&status.code) => Answer::Refused(status.message),
             Err(error) => {
                 tracing::debug!(namespace = self.namespace, %error, "dry run of a pod failed");
                 Answer::None

@@ -31,6 +31,21 @@ fn install_whose_claims_nothing_can_bind_is_refused() {
 
 #[test]
 #[ignore = "needs Helm"]
+fn claims_of_a_missing_class_are_to_be_deleted_only_if_none_has_data() {
+    let claim = |ordinal: u32, phase: &str| {
+        json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {"storageClassName": "old"}, "status": {"phase": phase},
+            "metadata": {"name": format!("kuik-data-kuik-kube-image-keeper-registry-{ordinal}"), "namespace": "kuik-system"},
+        })
+    };
+    let corrected = "registry.persistence.storageClass=new";
+    let message = refusal(&[claim(0, "Pending"), claim(1, "Pending")], corrected).unwrap();
+    assert!(message.contains("delete persistentvolumeclaims"), "{message}");
+    assert_eq!(refusal(&[claim(0, "Pending"), claim(1, "Bound")], corrected), None);
+}
+
+#[test]
+#[ignore = "needs Helm"]
 fn crds_of_another_release_are_refused_with_the_command_that_takes_them_over() {
     let of_release = |name: &str| {
         let annotations = json!({"meta.helm.sh/release-name": name, "meta.helm.sh/release-namespace": "kuik-system"});

@@ -64,6 +64,12 @@ fn n_rounds() -> usize {
     std::env::var("KUIK_E2E_ROUNDS").map_or(1, |text| text.parse().expect("a number of rounds"))
 }
 
+/// Installs the programs of a stage that only a few tests need.
+fn set_up(stage: &str) {
+    let setup = std::process::Command::new("../../tools/setup").arg(stage).status();
+    assert!(setup.is_ok_and(|status| status.success()), "tools/setup {stage}");
+}
+
 /// Returns the pods of a component of kuik.
 fn pods_of(cluster: &Cluster, component: &str) -> Result<Vec<Value>> {
     let namespace = if component == "proxy" {

@@ -30,8 +30,6 @@ pub(super) enum Need {
     /// Chromium, its driver, and axe-core.
     Browser,
     Tmux,
-    /// The registry zot, which takes minutes to build.
-    Zot,
     /// Debian's dockerd, and namespaces for it.
     Docker,
     /// What `tools/cross` needs to install its compilers.
@@ -40,14 +38,12 @@ pub(super) enum Need {
     Kubernetes,
     /// A cluster of `tools/cluster`, whose nodes and registries a test can stop.
     TestCluster,
-    /// A second version of Kubernetes for the test cluster, which takes minutes to build.
-    NewestKubernetes,
     /// The commits of earlier releases, to build their programs.
     Releases,
 }
 
 /// The words for each requirement in a label.
-const NAMES: [(&str, Need); 17] = [
+const NAMES: [(&str, Need); 15] = [
     ("root", Need::Root),
     ("namespaces", Need::Namespaces),
     ("IPv6", Need::Ipv6),
@@ -58,12 +54,10 @@ const NAMES: [(&str, Need); 17] = [
     ("an object store", Need::ObjectStore),
     ("a browser", Need::Browser),
     ("tmux", Need::Tmux),
-    ("zot", Need::Zot),
     ("Docker", Need::Docker),
     ("cross compilers", Need::CrossCompilers),
     ("Kubernetes", Need::Kubernetes),
     ("the test cluster", Need::TestCluster),
-    ("the newest Kubernetes", Need::NewestKubernetes),
     ("earlier releases", Need::Releases),
 ];
 
@@ -99,7 +93,6 @@ impl Need {
                 "a browser",
             ),
             Self::Tmux => set_up(succeeds("tmux", &["-V"]), "tmux"),
-            Self::Zot => unless(is_installed("KUIK_ZOT"), "needs zot: run tools/setup bench"),
             Self::Docker => Self::Namespaces
                 .obstacle()
                 .or_else(|| set_up(is_installed("KUIK_OLD_DOCKER"), "Debian's Docker")),
@@ -114,10 +107,6 @@ impl Need {
                 Some(format!("needs the test cluster: unset {KUBECONFIG_VARIABLE}"))
             }
             Self::Kubernetes | Self::TestCluster => Self::Namespaces.obstacle().or_else(|| Self::ApiServer.obstacle()),
-            Self::NewestKubernetes => Self::TestCluster.obstacle().or_else(|| {
-                let is_built = is_installed("KUIK_NEWEST_KUBERNETES");
-                unless(is_built, "needs the newest Kubernetes: run tools/setup newest")
-            }),
             Self::Releases => unless(
                 RELEASES
                     .iter()

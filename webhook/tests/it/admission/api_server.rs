@@ -299,6 +299,9 @@ async fn rewriting_stops_without_proxies_but_not_without_an_api_server(
     );
     let (untried, _took) = webhook.create("strict", &simple).await;
     assert_eq!(reason(&untried).as_deref(), Some("ImagePolicy"));
+    let mut applied_again = created.clone();
+    applied_again["spec"] = simple["spec"].clone();
+    assert_eq!(webhook.update(&created, &applied_again).await, created, "no restart");
 
     control_plane.restart_apiserver().await;
     let daemonsets: Api<DaemonSet> = Api::namespaced(client, "kuik-proxy");

@@ -255,6 +255,14 @@ impl Webhook {
             .0
     }
 
+    /// Returns the pod of the namespace `default` after an update.
+    pub async fn update(&self, old: &Value, pod: &Value) -> Value {
+        let update = json!({"operation": "UPDATE", "oldObject": old});
+        self.review("/mutate-core-v1-pod?timeout=5s", "default", pod, update)
+            .await
+            .0
+    }
+
     /// Reports the deletion of a pod.
     pub async fn delete(&self, namespace: &str, pod: &Value) {
         let deletion = json!({"operation": "DELETE", "object": null, "oldObject": pod});

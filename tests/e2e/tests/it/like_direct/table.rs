@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use e2e::client::{Client, Names};
-use e2e::{Cluster, wait};
+use e2e::{Cluster, built_by, wait};
 use testkit::{Image, free_port, image, random_bytes};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -365,9 +365,11 @@ fn all_imitated_clients_with_three_nodes() {
     Table::start(&profiles, 3).run(&cells(&profiles, &Work::ALL, &Route::ALL), &imitation::work);
 }
 
+/// Most of its time is the first build of zot.
 #[test]
-#[ignore = "long: 60 s, needs zot"]
+#[ignore = "long: 400 s"]
 fn imitated_clients_with_zot() {
+    built_by("tools/setup", &["zot"]).unwrap();
     let profiles = [Profile::Zot];
     Table::start(&profiles, 1).run(&cells(&profiles, &Work::ALL, &Route::ALL), &imitation::work);
 }

@@ -6,15 +6,17 @@ use anyhow::{Result, ensure};
 use kubernetes_e2e::{Cluster, Fixture, KUBERNETES_VARIABLE, Pod, Source, pull_secret, wait};
 
 use crate::full::mirror_mode::{PREPEND, preflight};
-use crate::full::{CACHED, RUNNING};
+use crate::full::{CACHED, RUNNING, set_up};
 
 /// Set for the tests that [`run_on_newest`] starts.
 fn is_newest() -> bool {
     std::env::var_os(KUBERNETES_VARIABLE).is_some()
 }
 
-/// Runs the tests whose names contain `filter` in a new process, which creates its own cluster.
+/// Runs the tests whose names contain `filter` in a new process, which creates its own cluster. The first run also
+/// builds Kubernetes.
 fn run_on_newest(filter: &str) {
+    set_up("newest");
     let mut tests = Command::new(std::env::current_exe().unwrap());
     tests.args(["--ignored", "--test-threads=1", filter]);
     let output = tests
@@ -28,13 +30,13 @@ fn run_on_newest(filter: &str) {
 }
 
 #[test]
-#[ignore = "long: 300 s, needs the newest Kubernetes"]
+#[ignore = "long: 800 s, needs the test cluster"]
 fn short_tests_pass() {
     run_on_newest("short::");
 }
 
 #[test]
-#[ignore = "long: 240 s, needs the newest Kubernetes"]
+#[ignore = "long: 900 s, needs the test cluster"]
 fn private_and_prefetched_images_start_without_their_registry() {
     if !is_newest() {
         return run_on_newest("newest::private_and_prefetched");

@@ -8,6 +8,8 @@ use kubernetes_e2e::manual::{Terminal, fill_in};
 use kubernetes_e2e::{Fixture, PASSWORD};
 use serde_json::Value;
 
+use crate::full::set_up;
+
 const WORKFLOW: &str = include_str!("../../../../../.github/workflows/release.yml");
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const REMOVE: &str = "kubectl delete crds --selector app.kubernetes.io/part-of=kube-image-keeper
@@ -55,8 +57,7 @@ impl Runner<'_> {
 #[test]
 #[ignore = "long: 300 s, needs the test cluster"]
 fn release_workflow_publishes_a_chart_that_helm_alone_installs() {
-    let setup = std::process::Command::new("../../tools/setup").arg("clients").status();
-    assert!(setup.unwrap().success());
+    set_up("clients");
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     fixture.must(publish(&fixture));
