@@ -35,8 +35,12 @@ In a clone, this command builds the image and installs kuik (omit REGISTRY on ki
 
   make install REGISTRY=registry.example/team
 
-If you have pushed the image yourself, set image.registry, image.repository and image.tag in your values file, and pass that file to every install and upgrade with --values.
-{{- if .Release.IsUpgrade }} If the nodes have the image under the default name of an earlier chart, set image.registry=ghcr.io and image.pullPolicy=Never, since anybody could publish an image there.{{ end }}
+If you have pushed the image yourself, set image.registry, image.repository and image.tag in a values file. Pass that file every time, because an upgrade forgets the values of the last one:
+
+  helm upgrade --install {{ .Release.Name }} CHART --namespace {{ ternary "kuik-system --create-namespace" .Release.Namespace (and .Release.IsInstall (eq .Release.Namespace "default")) }} --values values.yaml
+{{- if contains "ghcr.io/kube-image-keeper/" (include "kuik.existingRegistry" .) }}
+
+If the nodes have the image under the default name of an earlier chart, set image.registry=ghcr.io and image.pullPolicy=Never, since anybody could publish an image there.{{ end }}
 {{- end -}}
 {{- end -}}
 

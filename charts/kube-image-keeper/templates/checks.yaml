@@ -171,6 +171,6 @@
 {{- end }}
 {{- end }}
 {{- if $foreign }}
-{{- fail (printf "\n\nkuik's CRDs belong to the release %[1]s in the namespace %[2]s. A cluster needs only one installation.\nIf that release still exists, upgrade it, or uninstall it (with --no-hooks if its pods never started):\n\n  helm uninstall %[1]s --namespace %[2]s\n\nThen give the CRDs and their objects to the new release, and install again:\n\n  kubectl annotate --overwrite crd %[3]s meta.helm.sh/release-name=%[4]s meta.helm.sh/release-namespace=%[5]s\n" $owner.name $owner.namespace (join " " $foreign) .Release.Name .Release.Namespace) }}
+{{- fail (printf "\n\nkuik's CRDs belong to the release %[1]s in the namespace %[2]s. A cluster needs only one installation.\nTo keep the cached images, use that name and namespace: under another name, the cache gets new, empty volumes.\nOtherwise uninstall that release if it still exists (with --no-hooks if its pods never started):\n\n  helm uninstall %[1]s --namespace %[2]s --wait\n\nOnly then give the CRDs and their objects to the new release, and install again:\n\n  kubectl annotate --overwrite crd %[3]s meta.helm.sh/release-name=%[4]s meta.helm.sh/release-namespace=%[5]s\n" $owner.name $owner.namespace (join " " $foreign) .Release.Name .Release.Namespace) }}
 {{- end }}
 {{- end }}

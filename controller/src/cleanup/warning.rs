@@ -46,7 +46,7 @@ fn warning(dependent: Result<BTreeSet<String>, CleanupError>) -> Option<String> 
     Some(format!(
         "The uninstall has stopped: pods with imagePullPolicy Always could not restart without kuik. kuik still runs, but \
          rewrites no new pods. Recreate these pods, then uninstall again; the second attempt does not stop. To keep kuik, \
-         run helm rollback. See docs/guides/uninstall.md. {pods}"
+         run helm rollback with the latest revision in helm history. See docs/guides/uninstall.md. {pods}"
     ))
 }
 
