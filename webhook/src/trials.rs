@@ -5,7 +5,7 @@
 //! rewriting, and compares the results. A pod is rewritten only if its trial has passed.
 //!
 //! The pods of one owner share a trial for a minute. While the API server does not answer, the last verdict applies:
-//! that of the owner, or else that of any owner with the same images in the namespace.
+//! that of the owner, or else a recent verdict of any owner with the same images in the namespace.
 
 mod dry_run;
 mod verdict;
@@ -27,6 +27,8 @@ pub(crate) use self::dry_run::{Trial, is_trial};
 
 /// How long a verdict is used without a new trial. A new policy may refuse pods for that long.
 const VALID_FOR: Duration = Duration::from_secs(60);
+/// How long a verdict stands in for the unanswered trials of other owners. A rule may treat those owners differently.
+const LENT_FOR: Duration = Duration::from_secs(600);
 /// Maximum number of cached verdicts, at some hundred bytes each.
 const VERDICTS_MAX: usize = 4096;
 /// Maximum number of concurrent trials. Each costs the API server about as much as two new pods.
@@ -108,9 +110,10 @@ impl Trials {
         let earlier = match entries.get(&keys.owner) {
             Some(entry) if now < entry.valid_until => return entry.clone(),
             Some(entry) => entry.last_answer(),
-            None => entries
-                .get(&keys.images)
-                .map_or(Verdict::Unanswered, Entry::last_answer),
+            None => match entries.get(&keys.images) {
+                Some(lent) if now < lent.valid_until => lent.last_answer(),
+                _ => Verdict::Unanswered,
+            },
         };
         let (sender, verdict) = watch::channel(None);
         let entry = Entry {
@@ -119,16 +122,20 @@ impl Trials {
             earlier,
         };
         entries.put(keys.owner, entry.clone());
-        entries.put(keys.images, entry.clone());
         let (running, entries) = (Arc::clone(&self.running), Arc::clone(&self.entries));
         self.tasks.spawn("trial", async move {
             let verdict = match timeout(QUEUE_DEADLINE, running.acquire()).await {
                 Ok(_permit) => timeout(TRIAL_DEADLINE, run).await.unwrap_or(Verdict::Unanswered),
                 Err(_busy) => Verdict::Unanswered,
             };
-            if !verdict.is_lasting()
-                && let Some(entry) = entries.lock().peek_mut(&keys.owner)
-            {
+            if verdict.is_lasting() {
+                let lent = Entry {
+                    valid_until: Instant::now() + LENT_FOR,
+                    verdict: sender.subscribe(),
+                    earlier: verdict.clone(),
+                };
+                entries.lock().put(keys.images, lent);
+            } else if let Some(entry) = entries.lock().peek_mut(&keys.owner) {
                 entry.valid_until = Instant::now();
             }
             sender.send_replace(Some(verdict));
@@ -220,6 +227,8 @@ mod tests {
         let verdicts = futures::future::join_all(storm).await;
         assert!(verdicts.iter().all(|verdict| *verdict == Verdict::Passed));
         assert_eq!(review_of(1000, &trials, 0, failed()).await, failed());
+        tokio::time::advance(LENT_FOR).await;
+        assert_eq!(review_of(1001, &trials, 3, failed()).await, Verdict::Unanswered);
     }
 
     #[tokio::test(start_paused = true)]

@@ -44,8 +44,9 @@
 {{- $class := dig "spec" "storageClassName" "" $claim }}
 {{- if and $class (eq (dig "status" "phase" "" $claim) "Pending") (ne $class (toString $persistence.storageClass)) (include "kuik.persistent" .) }}
 {{- $hasData := false }}
-{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
-{{- $hasData = or $hasData (and (hasPrefix "kuik-data-" .metadata.name) (ne (dig "status" "phase" "" .) "Pending")) }}
+{{- range until (int (max 9 (int (include "kuik.replicas" .)))) }}
+{{- $other := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "kuik-data-%s-registry-%d" $fullname .) }}
+{{- $hasData = or $hasData (ne (dig "status" "phase" "Pending" $other) "Pending") }}
 {{- end }}
 {{- if not (or $hasData (lookup "storage.k8s.io/v1" "StorageClass" "" $class)) }}
 {{- $uninstall := ternary (printf "  helm uninstall %s --namespace %s\n" .Release.Name .Release.Namespace) "" (not (empty $existing)) }}

@@ -17,8 +17,10 @@ use crate::rewrite::{Operation, Subject};
 
 /// Annotation of the pods in the webhook's own dry runs.
 const ANNOTATION_TRIAL: &str = "kuik.enix.io/trial";
-/// The status codes of a busy API server. With any other code, a rule may have refused the pod: a broken webhook causes a 500.
-const NO_ANSWER: [u16; 4] = [409, 429, 503, 504];
+/// The status codes of a clear refusal.
+const REFUSED: [u16; 3] = [400, 403, 422];
+/// The status codes of a busy API server.
+const BUSY: [u16; 4] = [409, 429, 503, 504];
 const EPHEMERAL: &str = "ephemeralcontainers";
 
 /// A request under review, with and without rewriting.
@@ -87,7 +89,11 @@ impl Trial {
     }
 
     pub(super) async fn run(&self, client: &Client) -> Verdict {
-        let (original, rewritten) = tokio::join!(self.send(client, &self.original), self.send(client, &self.rewritten));
+        // Any other error counts against rewriting: a webhook that fails on the rewritten name causes a 500.
+        let (original, rewritten) = tokio::join!(
+            self.send(client, &self.original, |code| REFUSED.contains(&code)),
+            self.send(client, &self.rewritten, |code| !BUSY.contains(&code)),
+        );
         let mut verdict = Verdict::of(&original, &rewritten);
         if matches!(verdict, Verdict::BothRefused(_)) && self.is_forbidden(client).await {
             verdict = Verdict::Passed;
@@ -103,10 +109,10 @@ impl Trial {
         verdict
     }
 
-    async fn send(&self, client: &Client, pod: &Value) -> DryRun {
+    async fn send(&self, client: &Client, pod: &Value, is_refusal: fn(u16) -> bool) -> DryRun {
         let answer = match self.request(client, pod).await {
             Ok(admitted) => Pulls::of(&admitted).map_or(Answer::None, Answer::Admitted),
-            Err(kube::Error::Api(status)) if !NO_ANSWER.contains(&status.code) => Answer::Refused(status.message),
+            Err(kube::Error::Api(status)) if is_refusal(status.code) => Answer::Refused(status.message),
             Err(error) => {
                 tracing::debug!(namespace = self.namespace, %error, "dry run of a pod failed");
                 Answer::None

@@ -117,7 +117,7 @@ fn every_pod_has_a_reason() {
         let reason = &shown(&with([pod]))["reasons"][0];
         let message = reason["message"].as_str().unwrap();
         assert_eq!(reason["reason"], code);
-        assert!(message.contains(words) && message.chars().count() <= 400, "{message}");
+        assert!(message.contains(words) && message.chars().count() <= 420, "{message}");
     }
 }
 

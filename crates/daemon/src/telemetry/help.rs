@@ -397,7 +397,7 @@ pub const HELP: [(&str, &str); 110] = [
     ),
     (
         "kube_image_keeper_webhook_loops_total",
-        "Times that an owner repeatedly created the same rewritten pod, and the webhook did not rewrite it",
+        "Times that an owner kept replacing a rewritten pod, so that the webhook stopped rewriting its pods",
     ),
     (
         "kube_image_keeper_webhook_policy_loads_total",
