@@ -1,11 +1,12 @@
 //! Proposes changes of the replicated state in the background.
 //!
-//! A pull never waits for a commit. Without a quorum, proposals wait in a queue of limited size. An old proposal with
-//! information from a source is applied only if the cluster has no newer information. An old report of a lost blob is
-//! dropped, because the blob's replicas are counted again.
+//! A pull never waits for a commit. Without a quorum, proposals wait in a queue of limited size, and may become
+//! outdated there. An old proposal with information from a source is applied only if the cluster has no newer
+//! information. An old report of a lost blob is dropped, because the blob's replicas are counted again.
 //!
-//! If a proposal is lost, background replication proposes the blob again ([`Proposals::has_lost_blob`]). Only the next
-//! pull would propose a manifest again, so its proposal also waits for free disk space and for a stable leader.
+//! If the proposal of a blob is lost, background replication proposes the blob again ([`Proposals::has_lost_blob`]). No
+//! worker does that for a manifest, which would stay unrecorded until its next pull. So the proposal of a manifest is
+//! retried for longer, while the disk is full or writes time out.
 
 mod outdated;
 mod pending_blobs;
@@ -28,7 +29,7 @@ use self::outdated::{Replayed, check_old, needs_check};
 use self::pending_blobs::{NotQueued, PENDING_BLOBS_MAX, PendingBlob, PendingBlobs};
 use crate::clock::now_ms;
 
-/// Limit of queued proposals. Blobs cannot take all of it.
+/// Maximum number of queued proposals. It exceeds the limit for blobs, so that other proposals always find room.
 const QUEUE_MAX: usize = PENDING_BLOBS_MAX + 1024;
 /// Proposals written concurrently. The log combines them into one fsync.
 const IN_FLIGHT_MAX: usize = 32;
@@ -36,9 +37,12 @@ const IN_FLIGHT_MAX: usize = 32;
 const ATTEMPTS_MAX: u32 = 5;
 /// Pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// If the log has no space for a manifest, or its last attempt times out, its proposal is queued again after this pause,
-/// until it is `REQUEUE_FOR_MS` old. Evictions take a minute. Five timeouts take 27 s, so the proposal is old after this
-/// pause, and is checked against newer information.
+/// Pause before the proposal of a manifest is queued again, because the log had no space or the last attempt timed out.
+/// Five attempts that time out take 27 s. With this pause, the proposal is then older than 30 s (`OLD_AFTER_MS`), and
+/// so is checked against newer information before it is written.
+///
+/// A proposal is queued again only until it is `REQUEUE_FOR_MS` old. That leaves enough time for an eviction, which
+/// takes about a minute, to free space for the log.
 const REQUEUE_AFTER: Duration = Duration::from_secs(4);
 const REQUEUE_FOR_MS: u64 = 300_000;
 /// Maximum number of manifests that wait at a time to be queued again.
@@ -139,7 +143,7 @@ impl Proposals {
 
     /// Sets the replicas that proposals of blobs refer to. Must be called before the first such proposal.
     pub(crate) fn set_replicas(&self, copies: Arc<dyn StoredReplicas>) {
-        // It is called once, when the node starts.
+        // This cannot fail, because the method is called only once, when the node starts.
         self.writer.copies.set(copies).ok();
     }
 
@@ -154,7 +158,8 @@ impl Proposals {
         self.has_quorum() && self.writer.has_lost_blob.swap(false, Ordering::Relaxed)
     }
 
-    /// Completes a command as the queue would, for a caller that writes it itself. Returns `None` if its replica is gone.
+    /// Updates a command from the current state, as the queue does before each write. This is for a caller that writes
+    /// the command itself. Returns `None` if the command refers to a replica that no longer exists.
     pub(crate) async fn prepared(&self, command: &Command) -> Result<Option<Command>, ReadError> {
         self.writer.prepared(command).await
     }
@@ -229,8 +234,8 @@ impl Writer {
         self.note_lost(command);
     }
 
-    /// Queues a proposal again after a pause, so that it blocks no other proposals, and is checked like any old
-    /// proposal.
+    /// Queues a proposal again after a pause. Meanwhile it blocks no other proposals. If it has become old by then, it
+    /// is checked for outdated information like any other.
     fn requeue(&self, proposal: QueuedProposal, error: &WriteError) {
         let is_recent = now_ms().abs_diff(proposal.queued_at_ms) < REQUEUE_FOR_MS;
         let slot = Arc::clone(&self.requeue_slots).try_acquire_owned();
@@ -247,7 +252,8 @@ impl Writer {
         });
     }
 
-    /// Completes a command from the current state. Returns `None` if it refers to a replica that no longer exists.
+    /// Updates a command from the current state, just before it is written. Returns `None` if the command refers to a
+    /// replica that no longer exists.
     async fn prepared(&self, command: &Command) -> Result<Option<Command>, ReadError> {
         if let Command::PutManifest(put) = command
             && self.would_move_tag_to_mirror(put).await?
@@ -272,14 +278,14 @@ impl Writer {
         }))
     }
 
-    /// Whether `put` has a mirror's answer for a tag that the cluster has. This node may have lagged, or the source may
-    /// have answered since.
+    /// Whether `put` would overwrite a tag that the cluster already has with an answer from a mirror. That can happen
+    /// if this node's state lagged when it asked the mirror, or if the source registry has answered since.
     async fn would_move_tag_to_mirror(&self, put: &PutManifest) -> Result<bool, ReadError> {
         let is_from_mirror = |of: &&Candidate| of.upstream_etag.as_deref() == Some(TagRecord::MIRROR_ETAG);
         let Some(candidate) = put.candidate_of.as_ref().filter(is_from_mirror) else {
             return Ok(false);
         };
-        // If this node cannot know, the next pull records the tag.
+        // Without an up-to-date state, assume that the cluster has the tag. If it does not, the next pull records it.
         if self.metadata.linearizable().await.is_err() {
             return Ok(true);
         }

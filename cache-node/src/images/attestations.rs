@@ -1,8 +1,9 @@
-//! Caches the attestation of each cached platform, with the answers about its referrers and its signatures. Docker 29 fails
-//! a pull without them, although most other clients never request them.
+//! Caches the attestation of each cached platform, together with its list of referrers and its signatures. Docker 29
+//! fails a pull without them, although most other clients never request them.
 //!
-//! An attestation must not put its image at risk. Once its manifest is recorded, the index is incomplete until its blobs
-//! are stored. So the blobs come first, and an attestation that cannot be fetched leaves no trace. [`backfill`] tries again.
+//! An attestation must not put its image at risk. Once the attestation's manifest is recorded, the index counts as
+//! incomplete until the attestation's blobs are stored. So the blobs are fetched first, and the manifest is recorded
+//! only if that succeeds. After a failure, [`backfill`] tries again.
 
 pub(crate) mod backfill;
 mod lacking;
@@ -36,11 +37,11 @@ use crate::sources::Sources;
 
 /// How long a new image waits for its attestations before it counts as complete without them.
 const AWAITED_FOR: Duration = Duration::from_secs(10);
-/// How long other nodes leave an attestation to the owner of its index.
+/// How long a node that does not own an index waits before it fetches an attestation, so that the owner goes first.
 const OWNER_FIRST_FOR: Duration = Duration::from_secs(2);
 /// Timeout for one attestation with all its parts. An SBOM may have tens of megabytes.
 const FETCH_TIMEOUT: Duration = Duration::from_mins(5);
-/// How long the record of a stored blob may take.
+/// How long to wait, after a blob was downloaded, until the replicated state records it.
 const RECORDED_WITHIN: Duration = Duration::from_secs(3);
 /// Limit of the remembered attempts. The attestations of further images are left to the backfill.
 const ATTEMPTS_MAX: usize = 1024;
@@ -64,13 +65,13 @@ pub(crate) struct Attestations {
 pub(crate) struct Attempts {
     /// When each recent attempt began, and whether it has ended.
     recent: Mutex<HashMap<(Repository, Digest), (Instant, bool)>>,
-    /// Whether the attempt for a new image has failed since the last scan.
+    /// Whether an attempt for a new image has failed or was skipped since the last scan of the backfill.
     should_retry: AtomicBool,
 }
 
 impl Attestations {
-    /// Starts to fetch the attestations of `platforms`, which are children of `index`. Returns whether the index should
-    /// still wait for any. The index is queued for completion when an attempt ends.
+    /// Starts to fetch the attestations of `platforms`, which are children of `index`. Returns whether the completion
+    /// of the index should still wait for an attestation. The index is queued for completion when an attempt ends.
     pub(crate) async fn are_awaited(
         self: &Arc<Self>,
         repository: &Repository,
@@ -139,7 +140,7 @@ impl Attestations {
         Ok(lacking)
     }
 
-    /// Returns whether the attestation is cached now.
+    /// Fetches the missing parts of an attestation. Returns whether the attestation is cached afterwards.
     async fn fetch(&self, repository: &Repository, attestation: &Digest, work: Work) -> bool {
         let fetch = Fetch {
             parts: self,
@@ -181,7 +182,7 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// Caches a manifest after its blobs.
+    /// Caches a manifest and its blobs. The manifest is recorded last, when all blobs are stored.
     async fn manifest(&self, digest: &Digest) -> Result<(), PullError> {
         let (
             Attestations {
@@ -235,7 +236,8 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// Returns the index of the referrers, or no bytes if there is none. The cache keeps the answers, as for a client.
+    /// Returns the index that lists the referrers of `subject`, or empty bytes if there is no such index. The
+    /// registry's answers are cached as if a client had asked.
     async fn referrers(&self, subject: &Digest) -> Result<Bytes, PullError> {
         let request = ReferrersRequest {
             repository: self.repository.clone(),
@@ -263,7 +265,8 @@ impl Fetch<'_> {
         }
     }
 
-    /// The pass only sets the pace: the request may need a pass of its own.
+    /// Waits until the registry's gate, which enforces its limits, admits this kind of work. The gate's pass is dropped
+    /// at once, because the request that follows may have to take a pass itself.
     async fn wait_for_turn(&self) {
         self.parts
             .sources

@@ -2,8 +2,10 @@
 //!
 //! Container runtimes skip layers they already have, so their requests alone may never complete an image. The owner of
 //! a manifest's digest requests each blob from the blob's owner, waits until the state records all blobs as present,
-//! and proposes that the manifest is Complete. Then it promotes the tags whose candidate became complete. A repository
-//! also needs its own proofs, so an image is completed once for each of its repositories.
+//! and proposes that the manifest is Complete. Then it promotes the tags whose candidate became complete.
+//!
+//! An image is completed once for each of its repositories, because a repository may serve content that is not public
+//! only with a proof: the record that its own source registry has delivered that content (ADR 30).
 //!
 //! The [`worker`] follows the changes of tags, manifests, blobs and links. It scans all tags ([`scan`]) only after an
 //! event such as a restart, and once a day.

@@ -1,4 +1,4 @@
-//! Desired images are cached in advance, even if no client pulls them.
+//! Caches desired images (images with a CachedImage or a pin) in advance, even if no client pulls them.
 //!
 //! The owner of an image's name fetches the manifests for every wanted platform, and leaves the blobs to completion
 //! ([`filler`]). Every node computes the status of each image ([`state`]) and streams changes to watchers

@@ -25,8 +25,9 @@ pub(crate) fn read_history(
     Ok(history)
 }
 
-/// Joins neighbours that are one version. The version has the newest digest, and the date of the oldest. The current version
-/// has its newest digest throughout, so that a rollback sees when the tag first served it.
+/// Merges adjacent entries that are the same version, meaning that clients get the same image from their digests. The
+/// merged entry has the newest digest and the oldest date. If the current version also appears further back, that entry
+/// gets the current digest too, so that a rollback can see when the tag first served this version.
 fn join_same(state: &impl Read, versions: Vec<TagVersion>) -> Result<Vec<TagVersion>, ReadError> {
     let is_same = |one: &TagVersion, other: &TagVersion| match (one.digest.parse(), other.digest.parse()) {
         (Ok(one), Ok(other)) => are_same(state, &one, &other),
@@ -61,7 +62,8 @@ fn history(
         settings.holds_back(record),
         record.candidate_seen.map(|seen| seen.first_ms),
     );
-    // Pulls get these images before they are complete, and the record has them as served only afterwards.
+    // Pulls get a frozen digest or a candidate even before it is complete, but the record lists it as served only
+    // afterwards. So it is added in front of the recorded versions.
     let newest = match &settings.frozen_at {
         Some(frozen) => (record.serving.as_ref() != Some(frozen)).then_some((frozen, None)),
         None => record
@@ -104,7 +106,7 @@ fn history(
     })
 }
 
-/// Returns the record of an only copy as reports have it.
+/// Converts the record of an only copy to its form in reports.
 pub(crate) fn only_copy_report(record: OnlyCopy) -> report::OnlyCopy {
     report::OnlyCopy {
         reason: match record.reason {

@@ -40,7 +40,7 @@ pub(crate) enum MergeError {
     Rejected(#[from] Rejected),
 }
 
-/// Where the other state comes from, and so how far its objects can be relied on.
+/// Where the state to merge comes from. That decides how far its records of objects in the object store are trusted.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin<'a> {
     /// The object store for which this cluster holds the lease. Nobody else deletes its objects.
@@ -136,7 +136,8 @@ async fn merge_once(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>)
     Ok(())
 }
 
-/// Leaves out the step for an object that is gone or not needed.
+/// Checks a step that records an object against the object store. Returns `None` if the object is gone or not needed.
+/// Other steps pass unchanged.
 async fn checked(metadata: &MetaHandle, step: MergeStep, origin: Origin<'_>) -> Result<Option<MergeStep>, MergeError> {
     let MergeStep::Object(object) = &step else {
         return Ok(Some(step));

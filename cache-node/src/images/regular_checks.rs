@@ -1,5 +1,6 @@
 //! Runs on the leader, if `freshness.check_interval` is set: asks the source registries whether they still provide the
-//! desired images or, without controllers, all images. It also renews the date of the last pull of the images in use.
+//! desired images or, without controllers, all images. For an image in use, it also downloads the manifest, so that a
+//! registry that deletes images without recent pulls keeps the image.
 //!
 //! A round begins whenever the cluster's uptime passes a multiple of the interval. So restarts and elections do not
 //! postpone it, and nothing has to be saved. A new leader does not resume a round.
@@ -96,10 +97,11 @@ impl RegularChecks {
         Ok(())
     }
 
-    /// An image that the cache merely keeps must not outlive its registry's rules.
+    /// Whether an image is desired, frozen or recently pulled. Only such an image gets a pull at its registry. For an
+    /// image that merely sits in the cache, that pull would defeat the registry's cleanup rules.
     fn was_used_in_interval(&self, image: &ImageReference) -> Result<bool, ReadError> {
         let state = self.checks.metadata.local();
-        // Pulls are recorded with a delay, so the interval counts twice.
+        // Pulls are recorded with a delay, so look back two intervals.
         let since_s = view::uptime_s(&state, now_ms())?.saturating_sub(2 * self.interval_s);
         Ok(view::must_stay(&state, image)?
             || view::usage(&state, image)?.is_some_and(|usage| usage.used_at_s >= since_s))
@@ -107,7 +109,7 @@ impl RegularChecks {
 }
 
 fn is_in_use(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
-    // A blob that no manifest names is also kept as an image of its digest.
+    // A blob that no manifest names is listed as an image too, but it has no manifest to check.
     if let Some(digest) = &image.digest
         && view::manifest(state, digest)?.is_none()
     {

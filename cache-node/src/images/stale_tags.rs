@@ -1,7 +1,9 @@
-//! Runs on the leader: checks stale tags again, so that a tag does not stay stale until its next pull.
+//! Runs on the leader: checks stale tags (tags whose last check at the source registry failed) again, so that they do
+//! not stay stale until their next pull.
 //!
-//! A round ends for a registry at the first check that gets no answer. So a registry that is still down gets one check in
-//! each round, however many of its tags are stale. A tag that its registry refuses or lacks is checked ever more rarely.
+//! A round ends for a registry at the first check that gets no answer. So a registry that is still down gets one check
+//! in each round, however many of its tags are stale. A tag that its registry denies or does not have is checked with
+//! exponential backoff.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,11 +28,12 @@ use crate::worker::{Next, Worker, WorkerError};
 const PAGE: usize = 500;
 /// Maximum number of tags that one round checks at a registry.
 const PER_REGISTRY_MAX: usize = 1000;
-/// Timeout of one check, with the wait for its turn. A registry that has asked for a pause must not hold up the next round.
+/// Timeout of one check, including the wait at the registry's gate. A registry that has asked for a pause must not hold
+/// up the next round.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a round, as a multiple of the time that reading all tags took.
 const PAUSE_FACTOR: u32 = 200;
-/// The pauses of a tag that its registry refuses or lacks, and the maximum number of such tags that are remembered.
+/// The backoff for a tag that its registry denies or does not have, and how many such tags are remembered at most.
 const REFUSED_BACKOFF: Backoff = Backoff::new(Duration::from_mins(5), Duration::from_hours(24));
 const REFUSED_MAX: usize = 10_000;
 
@@ -76,7 +79,8 @@ impl StaleTags {
         self.metadata.status().borrow().is_leader()
     }
 
-    /// Returns the tags whose last check has failed, except those for which a check cannot succeed or changes nothing.
+    /// Returns the stale tags by registry. Skips tags of registries that are set offline, only copies and frozen tags,
+    /// because their check cannot succeed or would change nothing.
     async fn list(&self) -> Result<BTreeMap<SourceHost, Vec<(Repository, Tag)>>, ReadError> {
         let (mut by_registry, mut after) = (BTreeMap::<_, Vec<_>>::new(), None);
         loop {

@@ -1,7 +1,7 @@
-//! Which digests of a tag are one version. Only reads the state.
+//! Decides which digests of a tag count as the same version. Only reads the state.
 //!
-//! An index changes whenever one of its platforms is rebuilt. Two indexes are one version if they have the same manifests
-//! for all platforms that were requested from either.
+//! An index gets a new digest whenever one of its platforms is rebuilt, even a platform that nobody here uses. So two
+//! indexes count as the same version if they list the same manifests for all platforms that were requested from either.
 
 use meta::view::completeness::requested_children;
 use meta::{ChildReference, Read, ReadError, TagRecord, view};
@@ -19,7 +19,7 @@ pub(super) fn are_same(state: &impl Read, one: &Digest, other: &Digest) -> Resul
 }
 
 /// Returns how many entries of a tag's history must stay after its move to `candidate`, to keep `n_versions` earlier
-/// versions.
+/// versions. The result can exceed `n_versions`, because several entries may be the same version.
 pub(crate) fn entries_to_keep(
     state: &impl Read,
     record: &TagRecord,
@@ -40,7 +40,8 @@ pub(crate) fn entries_to_keep(
     Ok(n_entries)
 }
 
-/// Whether two indexes list the same manifests for the platforms of the `requested` manifests. Attestations do not count.
+/// Whether two indexes list the same manifests for the platforms of the `requested` manifests. Attestations do not
+/// count.
 fn agree(one: &[ChildReference], other: &[ChildReference], requested: &[Digest]) -> bool {
     let requested = one
         .iter()

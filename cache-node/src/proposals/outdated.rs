@@ -13,11 +13,13 @@ use crate::clock::now_ms;
 /// After this time, other nodes may have newer information from the source.
 const OLD_AFTER_MS: u64 = 30_000;
 
-/// The candidates from old proposals that were just replayed, by tag, with the time when each was queued. The state
-/// records them with the time of the replay.
+/// For each tag, the candidate that an old proposal has just set, and the time when that proposal was queued. The state
+/// dates such a candidate with the time of the write. Without this map, it would therefore seem newer than the next old
+/// proposal for the same tag.
 pub(super) type Replayed = HashMap<(Repository, Tag), (Digest, u64)>;
 
-/// Whether the state may have newer information than a proposal. The first proposal that is not old ends the replay.
+/// Whether a proposal has waited so long that the state may have newer information. A proposal that is not old shows
+/// that the backlog is written, so it clears `replayed`.
 pub(super) fn needs_check(proposal: &QueuedProposal, replayed: &mut Replayed, now_ms: u64) -> bool {
     let is_old = now_ms.saturating_sub(proposal.queued_at_ms) > OLD_AFTER_MS;
     if !is_old {
@@ -65,7 +67,8 @@ fn without_outdated(
                 let key = (put.repository.clone(), candidate.tag.clone());
                 let is_newest = tag(&key.0, &key.1).is_none_or(|record| {
                     let newest = record.candidate.as_ref().or(record.serving.as_ref());
-                    // A proposal that was queued again can come after a newer proposal.
+                    // The tag may have its newest image from an earlier proposal of this backlog. Compare the times of
+                    // queuing, because a proposal that was queued again can arrive after a newer one.
                     let follows_replay = replayed.get(&key).is_some_and(|(digest, queued_at_ms)| {
                         Some(digest) == newest && *queued_at_ms <= proposal.queued_at_ms
                     });

@@ -15,7 +15,7 @@ pub(super) const PENDING_BLOBS_MAX: usize = 4096;
 #[derive(Clone, Default)]
 pub(super) struct PendingBlobs(Arc<Mutex<HashSet<Vec<u8>>>>);
 
-/// Keeps a proposal pending until it is dropped.
+/// A guard: the proposal counts as pending until this value is dropped.
 pub(super) struct PendingBlob {
     all: PendingBlobs,
     command: Vec<u8>,

@@ -1,4 +1,5 @@
-//! Fetches the attestations that cached images lack: after a failure, and for the images that version 0.3.0 has cached.
+//! Fetches the attestations that cached images lack, because an attempt has failed or because the image was cached by
+//! version 0.3.0, which did not fetch attestations in advance.
 //!
 //! Each node looks after the indexes that it owns, one at a time and at the pace of routine work. It scans them daily,
 //! and within an hour after the attempt for a new image has failed.

@@ -7,9 +7,9 @@ use serde::Deserialize;
 
 use crate::images::desired::platforms::is_attestation;
 
-/// The annotation in which an attestation of BuildKit names its platform's manifest.
+/// The annotation with which BuildKit links an attestation to the manifest of the platform that it describes.
 const ATTESTED: &str = "vnd.docker.reference.digest";
-/// The referrers of an attestation that Docker pulls.
+/// The artifact types of signatures. Docker pulls the referrers of an attestation that have these types.
 const SIGNATURE_TYPES: [&str; 2] = [
     "application/vnd.dev.cosign.artifact.sig.v1+json",
     "application/vnd.dev.sigstore.bundle.v0.3+json",
@@ -52,7 +52,8 @@ pub(super) fn referrers_tag(subject: &Digest) -> Option<Tag> {
         .ok()
 }
 
-/// Whether an index may have attestations. That takes no parsing.
+/// Whether an index lists the platform `unknown`, which marks attestations. This reads only the index's record, and so
+/// is cheaper than parsing the index.
 pub(super) fn has_unknown_platform(state: &impl Read, index: &Digest) -> Result<bool, ReadError> {
     let children = view::manifest(state, index)?.map(|record| record.references.children);
     Ok(children
@@ -71,7 +72,8 @@ pub(super) fn is_stored(state: &impl Read, repository: &Repository, blob: &Diges
     Ok(is_present && !Links::of(state, repository)?.needs_delivery(blob)?)
 }
 
-/// Whether Docker would need the source registry for an attestation.
+/// Whether the cache lacks something that Docker requests for an attestation: its manifest, the list of its referrers,
+/// or one of its signatures.
 pub(super) fn lacks_parts(state: &impl Read, repository: &Repository, attestation: &Digest) -> Result<bool, ReadError> {
     if !has_manifest(state, repository, attestation)? {
         return Ok(true);

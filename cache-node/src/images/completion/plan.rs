@@ -17,9 +17,10 @@ const INDEXES_MAX: usize = 64;
 pub(super) enum NextStep {
     /// Wait until its manifest is recorded.
     AwaitManifest,
-    /// Fetch these blobs. They are missing, or the repository's own source has yet to deliver them.
+    /// Fetch these blobs. They are missing, or the repository may serve them only after its own source has sent them.
     Fetch(Vec<MissingBlob>),
-    /// Propose the repository's claim again. The content is public by now, so the claim becomes a proof.
+    /// Propose the repository's link to the manifest again. The repository has only claimed the content so far. The
+    /// content has become public since then, so the new link is recorded as a proof.
     Link,
     /// Wait until a client requests a child of the index, or until these children are Complete.
     AwaitChildren(Vec<Digest>),
@@ -39,8 +40,8 @@ pub(super) fn next_step(state: &impl Read, repository: &Repository, digest: &Dig
     let Some(record) = view::manifest(state, digest)? else {
         return Ok(NextStep::AwaitManifest);
     };
-    // When a child becomes complete, its index is updated even if it belongs to another repository. That update needs
-    // no proofs.
+    // When a child becomes complete, every index that lists it is updated, even an index that this repository may not
+    // serve. `links` is then `None`, and no proofs are checked.
     let links = Links::of(state, repository)?;
     let links = links.may_serve(digest)?.then_some(&links);
     let missing = missing_blobs(state, links, digest, &record)?;

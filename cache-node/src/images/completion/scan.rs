@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// Delay of a scan that is not urgent, such as the scan for images that did not fit in the waitlist.
 const AGAIN_AFTER: Duration = Duration::from_secs(10 * 60);
-/// Interval between scans if nothing requests one: a safety net.
+/// Interval between scans if nothing requests one. These scans catch any image that the notifications have missed.
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The schedule and progress of the scans of all tags.

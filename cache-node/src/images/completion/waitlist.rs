@@ -12,7 +12,7 @@ const LEN_MAX: usize = 10_000;
 /// When the list is full, items of at least this age are dropped in favour of new items.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
 
-/// Items with a value each.
+/// The unfinished items, each with a key `K` and a value `V` for the caller's own use.
 pub(super) struct Waitlist<K, V> {
     items: HashMap<K, Item<V>>,
     /// The items that wait for a change of each manifest or blob.

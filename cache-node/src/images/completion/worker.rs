@@ -36,12 +36,13 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 const FIRST_IN_LINE: usize = 16;
 /// Maximum number of blobs per image with a remembered backoff. No stored manifest names this many.
 const RETRIES_MAX: usize = 16_384;
-/// Maximum number of blobs or manifests of one image that are requested at once. Each arrival leads to another step.
-/// More blobs would exceed their owner's limit of background fills, and would then wait for a retry.
+/// Maximum number of blobs or manifests of one image that are requested at once. Whenever one arrives, the worker
+/// requests more. With a higher limit, the blobs would exceed their owner's limit of background downloads, and would
+/// have to wait for a retry.
 const REQUESTS_AT_ONCE_MAX: usize = 64;
 /// Pause before a proposal is repeated.
 const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// An item is rechecked after this time even if none of its records has changed: a safety net.
+/// An item is rechecked after this time even if none of its records has changed, in case a change was missed.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Changes of the state within this time are processed together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -86,7 +87,8 @@ impl Worker for Completion {
     /// How often the worker checks for items that are due.
     const INTERVAL: Duration = Duration::from_secs(1);
 
-    /// An unreadable record does not keep the step from processing the other items.
+    /// Processes all items that are due. If a record is unreadable, the error is returned only after the remaining
+    /// items have been processed.
     async fn step(&mut self) -> Result<Next, WorkerError> {
         let mut result = Ok(());
         if Instant::now() >= self.next_tick_at {
@@ -196,8 +198,8 @@ impl Completion {
         result
     }
 
-    /// Gives reclaimed space to the newest waiting image that fits. The next image waits for a tick, so that this image
-    /// can take its share first.
+    /// Retries the images that wait for free space, newest first, and stops at the first one that fits. Older images
+    /// wait for the next tick, so that they do not compete with that image for the reclaimed space.
     async fn use_space(&mut self) -> Result<(), ReadError> {
         let (images, now) = (&self.images, Instant::now());
         self.without_space.retain(|image| images.age(image, now).is_some());
@@ -297,7 +299,7 @@ impl Completion {
             n_without_space += self.request(owner, &image.repository, blobs).await;
         }
         match self.images.get_mut(image) {
-            // No request reached the source registry, so no backoff is needed.
+            // Every blob was refused for lack of space before the source registry was asked, so no backoff is needed.
             Some(retries) if n_without_space > 0 && n_without_space == due.len() => {
                 due.iter().for_each(|blob| retries.forget(&blob.digest));
                 Fetching::NoRoom

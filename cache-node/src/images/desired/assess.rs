@@ -16,7 +16,8 @@ const NESTING_MAX: u32 = 3;
 pub(super) struct Assessment {
     /// Required manifests that are recorded, the image's own first.
     pub(super) manifests: Vec<Digest>,
-    /// Required manifests that were never fetched, or not from a source that gives the repository access to them.
+    /// Required manifests that were never fetched, or that were fetched only for a repository whose content this
+    /// repository may not serve.
     pub(super) missing_manifests: Vec<Digest>,
     /// All required blobs of `manifests`.
     pub(super) blobs: BTreeMap<Digest, RequiredBlob>,

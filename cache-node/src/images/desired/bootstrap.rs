@@ -1,5 +1,5 @@
-//! Determines how the bootstrap set must change to contain the blobs of the given images (ADR 28). Only reads the
-//! state.
+//! Determines how the bootstrap set must change to contain the blobs of the given images (ADR 28). Blobs in that set
+//! keep their replicas on disk, because the cluster needs them to reach the object store. Only reads the state.
 
 use std::collections::BTreeSet;
 

@@ -104,7 +104,8 @@ impl Filler {
         );
     }
 
-    /// Asks the source about a complete tag that a mirror has resolved, with the same backoff as other steps.
+    /// Asks the source registry to confirm a cached tag whose digest came from a mirror. Uses the same backoff as the
+    /// other steps.
     pub(super) fn confirm(&self, reference: &ImageReference, access: u64) {
         let progress = ImageProgress {
             earlier_failures: 0,
@@ -138,7 +139,8 @@ impl Filler {
                     "{host} did not answer in {ATTEMPT_TIMEOUT:?}"
                 )))
             });
-            // A refusal that has just taught a limit says nothing about the image.
+            // If the registry's gate has learned a new limit during this attempt, the failure is probably due to that
+            // limit, and is not recorded as an error of the image.
             let is_over_limit = matches!(result, Err(PullError::Unavailable { .. }))
                 && inner
                     .parts
@@ -190,7 +192,7 @@ impl Inner {
                 let ManifestReference::Tag(tag) = reference.manifest() else {
                     return Ok(());
                 };
-                // A source that still hangs must not keep the permits from images that are not cached.
+                // Use a short timeout, so that a hanging source does not hold a permit that an uncached image needs.
                 let checked = timeout(CHECK_TIMEOUT, self.parts.tags.refresh(repository, &tag, false)).await;
                 checked.map_err(|elapsed| PullError::Timeout(elapsed.to_string()))?
             }
@@ -231,8 +233,8 @@ impl Inner {
             manifest.map_err(|error| missing_part_error(error, repository, digest))?
         };
         self.check_format(&manifest.raw)?;
-        // The node that fetched the manifest may have had no quorum to record it, so this node records it as well. If
-        // this node fetched the manifest, it has already proposed the record.
+        // The node that fetched the manifest may have had no quorum to record it, so propose the record again. Skip
+        // that for a manifest that was found locally while there is no quorum: its proposal is already queued.
         if manifest.source != Source::Local || self.parts.proposals.has_quorum() {
             manifests.store(repository, &manifest.raw, None);
         }

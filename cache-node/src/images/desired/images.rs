@@ -1,4 +1,4 @@
-//! The desired images, and which images each change affects. Pure.
+//! Tracks the desired images, and finds the images that must be rechecked after a change. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -60,7 +60,7 @@ impl DesiredImages {
     pub(super) fn put(&mut self, reference: ImageReference, record: DesiredRecord) -> ImageName {
         let name = ImageName::from(reference.to_string());
         if let Some(known) = self.images.get_mut(&name) {
-            // The other fields change whenever the controller sends its list, and do not matter here.
+            // Only these two fields require a recheck. The others change whenever the controller sends its list.
             let is_same =
                 (known.record.completed_at_ms, &known.record.error) == (record.completed_at_ms, &record.error);
             known.record = record;
@@ -151,7 +151,7 @@ impl DesiredImages {
     }
 
     fn concern_repository(&mut self, repository: &Repository) {
-        // A tag or a digest follows the name.
+        // In an image's name, the repository is followed by `:TAG` or `@DIGEST`.
         for prefix in [format!("{repository}:"), format!("{repository}@")] {
             let from = (Included(prefix.as_str()), Unbounded);
             let images = self.images.range::<str, _>(from).map(|(name, _)| name);

@@ -1,18 +1,21 @@
-//! Keeps the status of every desired image up to date, has the replicas counted, and passes the images that this node
-//! owns to the filler.
+//! Keeps the status of every desired image up to date, tells the replica counter which blobs to count, and passes the
+//! images that this node owns to the filler.
 //!
 //! All desired images are read at the start, and after a snapshot. After that, an image is rechecked when an input of
 //! its status or of the filler's next step changes. The inputs that are compared in each round are in
 //! [`status_inputs`](super::status_inputs).
 //!
-//! | input | followed by |
-//! |---|---|
-//! | the image's own record, its tag, whether it is an only copy, its repository's readers and rules | changes of the state |
-//! | the manifests and blobs that it needs | changes of the records that were read for it ([`noted_reads`](super::noted_reads)) |
-//! | platforms, replica count, configured registries, its owner, failures of its source or of the object store | a comparison in each round |
-//! | the replicas of its blobs | results of the [`ReplicaCounter`] |
+//! The observer learns of changed inputs in four ways:
 //!
-//! Fetches, the backoff after their errors, known hosts and links of repositories are not followed. They matter only
+//! - Changes of the state report the image's own record, its tag, whether it is an only copy, and its repository's
+//!   readers and rules.
+//! - Changes of the manifests, blobs and links that were read for the image are traced back to it
+//!   ([`noted_reads`](super::noted_reads)).
+//! - Each round compares the platforms, the wanted replica count, the configured registries, the image's owner, and the
+//!   failures of its source and of the object store.
+//! - The [`ReplicaCounter`] reports the replicas of the image's blobs.
+//!
+//! The observer is not notified of downloads, of the end of a backoff, or of newly recorded hosts. These matter only
 //! while an image is unfinished, and unfinished images are rechecked continually, a limited number per round.
 
 use std::collections::HashMap;
@@ -60,7 +63,7 @@ pub(crate) struct ObserverParts {
     pub peers: Peers,
     pub blobs: Arc<Blobs>,
     pub proposals: Proposals,
-    /// Learns the hosts of images that were fetched.
+    /// Records the registry hosts of fetched images in the replicated state.
     pub hosts: Arc<HostsWithPort>,
     pub sources: Arc<Sources>,
     pub bucket: Option<Arc<Bucket>>,
@@ -115,7 +118,7 @@ impl Worker for Observer {
     }
 
     fn after_failure(&mut self) -> Duration {
-        // Some changes were not processed.
+        // The failed step may have dropped some changes, so read all desired images again.
         self.arrived = Changes::Everything;
         Self::INTERVAL
     }

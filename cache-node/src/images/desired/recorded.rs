@@ -57,12 +57,14 @@ impl RecordedImage {
         })
     }
 
-    /// Whether the source has a newer image than the served one, and more remains to do than to wait for its cool-down.
+    /// Whether the source has a newer image than the served one. Returns `false` if the newer image is completely
+    /// cached and only held back, as by a cool-down, because no work is left then.
     pub(super) fn is_outdated(&self) -> bool {
         self.resolved.served != self.resolved.target && !(self.is_held_back() && self.target.is_complete)
     }
 
-    /// Whether the image is a complete tag from a mirror, and its source has yet to say what it has under the tag.
+    /// Whether the image is a completely cached tag whose digest came from a mirror, and still has to be confirmed by
+    /// the source registry.
     pub(super) fn awaits_source(&self) -> bool {
         let is_from_mirror = self.resolved.tag.as_ref().is_some_and(TagRecord::is_from_mirror);
         let is_gone = self.only_copy.is_some_and(|copy| copy.reason == OnlyCopyReason::Gone);

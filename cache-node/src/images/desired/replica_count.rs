@@ -8,7 +8,8 @@
 //! a node that is down may still have the blob, the blob is also shown as lost and fetched again, but not recorded as
 //! lost: the node may return with its replica.
 //!
-//! The daily scan of a disk cannot give these counts: they need every node's answer within seconds of a change.
+//! The daily scan of each disk is too slow for this purpose: a count needs every node's answer within seconds of a
+//! change.
 
 mod counts;
 mod nodes;
@@ -203,7 +204,7 @@ impl ReplicaCounter {
     /// in time, because its list of nodes may then be out of date.
     async fn all_nodes(&self) -> Option<BTreeSet<Ordinal>> {
         let metadata = &self.parts.metadata;
-        // The read would wait for a quorum.
+        // Without a quorum, the linearizable read below would block.
         if !metadata.status().borrow().has_quorum {
             return None;
         }

@@ -23,7 +23,7 @@ pub(super) struct Facts<'a> {
     pub(super) record: &'a DesiredRecord,
     pub(super) resolved: &'a ResolvedReference,
     pub(super) history: &'a TagHistory,
-    /// The assessment of the served digest, or else of the target.
+    /// The assessment of the digest that pulls get.
     pub(super) assessment: &'a Assessment,
     /// Received bytes of blobs that are being fetched.
     pub(super) in_flight: &'a HashMap<Digest, u64>,

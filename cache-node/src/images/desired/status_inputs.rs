@@ -1,5 +1,5 @@
-//! Everything outside the replicated records that the status of an image depends on. It is small, and compared as a
-//! whole.
+//! The inputs of an image's status for which the observer gets no notifications. They are small, so each round reads
+//! all of them and compares them with those of the previous round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(super) struct StatusInputs {
     /// The platforms that images are cached for.
     pub(super) platforms: Vec<Platform>,
     pub(super) copies_wanted: usize,
-    /// The configured source registries, which need not be recorded.
+    /// The source registries in the configuration. Unlike other hosts, they need no record in the replicated state.
     pub(super) configured_hosts: BTreeSet<SourceHost>,
     /// The nodes that are up and so can own image names, each with whether it is being decommissioned.
     pub(super) nodes: BTreeMap<Ordinal, bool>,

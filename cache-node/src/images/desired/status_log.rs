@@ -1,7 +1,8 @@
 //! The newest status of each desired image, and the order of their changes, for watchers.
 //!
-//! A watcher keeps a position in that order. When it reconnects, it gets the changes since then. If the position is too
-//! old, or of another node or boot, it gets all images again. There is no queue per watcher, so slow ones cost nothing.
+//! A watcher keeps a position in that order. When it reconnects, it gets the changes since that position. If the
+//! position is too old, or comes from another node or from before a restart, the watcher gets all images again. There
+//! is no queue per watcher, so a slow watcher costs no memory.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -43,7 +44,7 @@ struct Inner {
 #[derive(Debug, Clone)]
 pub(crate) struct WatchCursor {
     position: Option<LogPosition>,
-    /// While the watcher gets all images: the last one sent, if any.
+    /// `Some` while the watcher is being sent the list of all images. It holds the last image sent, if there is one.
     full_list: Option<Option<String>>,
 }
 
@@ -65,7 +66,8 @@ impl LogPosition {
 }
 
 impl WatchCursor {
-    /// Continues after the message with this `resume`. Starts from the beginning if it is empty or invalid.
+    /// Creates a cursor that continues after the message that carried this `resume` token. If the token is empty or
+    /// invalid, the cursor starts with the list of all images.
     pub(crate) fn from(resume: &[u8]) -> Self {
         Self {
             position: LogPosition::decode(resume),
@@ -107,7 +109,8 @@ impl ImageStatusLog {
         }
     }
 
-    /// Starts to send messages once each of the `n_desired` images has a status.
+    /// Notes the number of desired images. Watchers get no messages until that many images have a status, so that they
+    /// never take a partial list for the full one.
     pub(crate) fn set_number(&self, n_desired: usize) {
         let mut inner = self.lock();
         if inner.states.len() >= n_desired && !std::mem::replace(&mut inner.is_complete, true) {
@@ -143,7 +146,7 @@ impl ImageStatusLog {
             .filter(|position| self.has_changes_since(&inner, *position));
         match (own, cursor.full_list.clone()) {
             (Some(position), None) => self.changes_since(&inner, cursor, position),
-            // A watcher that loses its position while it gets all images starts again.
+            // Send all images. If the watcher's position has become too old meanwhile, the list starts over.
             (position, last_sent) => Some(self.all_images(
                 &inner,
                 cursor,

@@ -1,4 +1,5 @@
-//! Asks the registries the planner's questions, a few at a time. A slow registry delays no GC run.
+//! Sends the planner's questions to the registries in the background, a few at a time, so that a slow registry does not
+//! delay GC runs.
 
 use std::collections::HashMap;
 
@@ -29,8 +30,9 @@ impl Checks {
         }
     }
 
-    /// Starts the first questions that are not running yet. The planner repeats the remaining ones. If an eviction or a
-    /// user `is_waiting`, the questions do not queue behind the slow checks of routine work.
+    /// Starts a check for each question that is not running yet, as far as the limit allows. The remaining questions
+    /// are dropped, because the planner repeats them. `is_waiting` means that an eviction or `kuik gc` waits for the
+    /// answers. The checks then do not queue behind slow routine work.
     pub(super) fn start(&mut self, questions: Vec<Question>, is_waiting: bool) {
         for question in questions {
             let source = if is_waiting && question.topic != Topic::Survey {
@@ -78,7 +80,7 @@ async fn answer(source: SourceChecks, question: Question) -> Answer {
         };
     }
     match source.check(question.image).await.map(|check| check.verdict) {
-        // A pull of a tag that has moved gets the new image, so the cached one is only an earlier version.
+        // A moved tag may be deleted too: a pull would get the new image, so the cached one is only an earlier version.
         Ok(Verdict::Available | Verdict::Moved) => Answer::Yes,
         Ok(Verdict::Gone | Verdict::Refused) => Answer::No,
         Ok(Verdict::NoAnswer) => Answer::Unknown,

@@ -24,8 +24,8 @@ use crate::pull::blobs::Blobs;
 use crate::pull::source_checks::SourceChecks;
 use crate::worker::{Next, Worker, WorkerError};
 
-/// Scanning all images takes at most this fraction of the time: a hundredth, or a fifth while the scans reclaim space
-/// that is needed.
+/// The pause after a scan of all images, as a multiple of the scan's duration. The shorter pause applies while nodes
+/// need space, unless the previous scan found nothing to evict for them.
 const SCAN_SHARE: u32 = 100;
 const URGENT_SCAN_SHARE: u32 = 5;
 
@@ -59,12 +59,13 @@ struct Term {
 
 struct LastScan {
     ended_at: Instant,
-    /// At most twice that of the scan before, so that one stall of the node does not cause a long pause.
+    /// How long the scan took, capped at twice the value for the previous scan. The next pause is a multiple of this
+    /// duration, and one stall of the node must not cause a long pause.
     duration: Duration,
     n_images: u64,
-    /// The state's count of removals before the scan.
+    /// The total number of removed images that the state had counted before the scan.
     n_released: u64,
-    /// The nodes that needed space. Empty once images were found for them.
+    /// The nodes that needed space. Cleared once images to evict were found for them.
     short: Vec<(Ordinal, EvictionRequest)>,
 }
 
@@ -154,7 +155,8 @@ impl Term {
             if self.are_nodes_still_short().await {
                 self.delete_for_space(decision.evict).await?;
             }
-            // The scan was not futile, even if a request no longer holds.
+            // The scan has found images to evict, so the next scan needs only the short pause. That holds even if the
+            // eviction was skipped because a node had regained space.
             self.last_scan.iter_mut().for_each(|scan| scan.short.clear());
         }
         if self.last_scan.is_some() && !self.planner.is_expiring() {
@@ -172,7 +174,8 @@ impl Term {
         let Some(last) = &self.last_scan else {
             return self.scan(requests.take_short(n_nodes), n_released).await;
         };
-        // The one-day grace period must be recorded before somebody makes some of the images desired again.
+        // More than half of the images were removed since the last scan. Scan at once to record their one-day grace
+        // period: once somebody starts to restore them, they may no longer be the majority.
         if n_released.saturating_sub(last.n_released) * 2 > last.n_images {
             return self.scan(Vec::new(), n_released).await;
         }
@@ -202,7 +205,8 @@ impl Term {
         let recorded_delay_s = view::collection(&state)?.delayed_through_s;
         let mut purpose = Purpose::default();
         purpose.disks = short.iter().map(|(_, request)| request.disk()).collect();
-        // `kuik gc` may wait for checks for long. Images that are removed meanwhile keep their grace period.
+        // Only the first scan of `kuik gc` skips the grace period. The command may then wait for checks for a long
+        // time, and images that are removed meanwhile must keep their grace period.
         let is_gc = self.runs.is_gc() && self.last_scan.is_none();
         (purpose.is_gc, purpose.delayed_through_s) = (is_gc, recorded_delay_s);
         let (scan, nodes) = (
@@ -228,7 +232,7 @@ impl Term {
         let (duration, n_short) = (began_at.elapsed(), short.len());
         tracing::debug!(?duration, n_images = inventory.n_images(), n_short, "images scanned");
         let duration = duration.min(self.last_scan.as_ref().map_or(duration, |last| last.duration * 2));
-        // `kuik gc` waits for all removed images.
+        // If `kuik gc` has more removed images to delete than one scan returns, `None` makes the next scan due at once.
         self.last_scan = (!is_gc || !inventory.has_more_removed()).then(|| LastScan {
             ended_at: Instant::now(),
             duration,
@@ -250,7 +254,8 @@ impl Term {
         Ok(())
     }
 
-    /// Deletes images whose space outdates the nodes' requests. The nodes ask again if it is not enough.
+    /// Deletes images, and discards the nodes' requests for space, which do not account for this deletion. The nodes
+    /// ask again if they still need space.
     async fn delete_for_space(&mut self, images: Vec<(Image, RemovalReason)>) -> Result<(), WorkerError> {
         let frees_space = images.iter().any(|(image, _)| !image.is_offered());
         self.runs.delete(images).await?;
@@ -261,15 +266,16 @@ impl Term {
         Ok(())
     }
 
-    /// A request may be half a minute old, and another program's file may be gone by now.
+    /// Asks the nodes whether they all still need the space that they requested. A request may be half a minute old,
+    /// and another program may have deleted its files since then.
     async fn are_nodes_still_short(&self) -> bool {
         let short = self.last_scan.iter().flat_map(|scan| &scan.short);
         let answers = join_all(short.map(|(node, request)| self.recheck(*node, request))).await;
         !answers.contains(&false)
     }
 
-    /// Returns whether a node's request still holds, and otherwise discards it. Nodes before version 0.3.0 do not report
-    /// their free space.
+    /// Returns whether a node's request still holds, and discards the request otherwise. A node older than version
+    /// 0.3.0 does not report its free space, so its request holds as long as the node responds.
     async fn recheck(&self, node: Ordinal, request: &EvictionRequest) -> bool {
         let CollectorParts { peers, blobs, .. } = &self.parts;
         let free_bytes = if node == peers.view().own() {
@@ -285,7 +291,7 @@ impl Term {
     }
 }
 
-/// Reads the state off the threads that serve pulls.
+/// Runs `read` on a thread for blocking work, so that it does not delay the threads that serve pulls.
 pub(super) async fn off_thread<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
 ) -> Result<T, WorkerError> {

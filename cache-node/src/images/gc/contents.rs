@@ -58,8 +58,8 @@ pub(super) fn is_leftover(state: &impl Read, image: &ImageReference, usage: Usag
     Ok(view::manifest(state, digest)?.is_none() && view::is_lone_blob(state, digest)?)
 }
 
-/// Whether the cache could never serve this digest, so that its deletion loses nothing. Lost blobs, such as those of a
-/// restored backup, were stored once.
+/// Whether the cache has never had all the content of this digest, so that deleting it loses nothing. A blob that is
+/// recorded as lost, as after the restore of a backup, counts as content that the cache once had.
 pub(super) fn was_never_complete(state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
     if view::manifest(state, digest)?.is_some_and(|manifest| manifest.is_complete()) {
         return Ok(false);
@@ -73,7 +73,8 @@ pub(super) fn was_never_complete(state: &impl Read, digest: &Digest) -> Result<b
     Ok(blobs.is_empty())
 }
 
-/// Returns the mark of an image that only the cache has. Neither a leftover nor an incomplete image is a copy.
+/// Returns the record that marks an image as an only copy: its registry has lost it or denies access. Returns `None`
+/// for a leftover and for an image that was never complete, because the cache has no usable copy of these either.
 pub(super) fn only_copy(state: &impl Read, image: &ImageReference) -> Result<Option<OnlyCopy>, ReadError> {
     let Some(mark) = view::only_copy(state, image)? else {
         return Ok(None);
@@ -84,7 +85,7 @@ pub(super) fn only_copy(state: &impl Read, image: &ImageReference) -> Result<Opt
     Ok((!is_leftover(state, image, usage)? && !was_never_complete(state, &served)?).then_some(mark))
 }
 
-/// Whether nothing but its CachedImage keeps an image.
+/// Whether an image is desired, but neither pinned nor frozen, so that only its CachedImage keeps it.
 pub(super) fn is_only_desired(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
     let is_unpinned = view::desired(state, image)?.is_some_and(|desired| !desired.retain);
     Ok(is_unpinned && !view::is_frozen(state, image)?)

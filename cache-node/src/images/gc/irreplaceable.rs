@@ -1,4 +1,4 @@
-//! Reports the images that stay because their registries do not confirm them.
+//! Reports the images that cannot be deleted because their registries have lost them, deny access, or do not answer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::requests::GcRequests;
 use crate::worker::WorkerError;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Counting takes at most this fraction of the time.
+/// The time between two counts is at least this multiple of the duration of a count.
 const TIME_SHARE: u32 = 20;
 /// Maximum number of only copies that are counted.
 const ONLY_COPIES_MAX: usize = 20_000;
@@ -26,10 +26,10 @@ pub(super) struct Counter {
     next_at: Option<Instant>,
 }
 
-/// The images that stay although nothing but their registries' answers keeps them.
+/// The images that could be deleted if their registries confirmed that they still have them.
 struct Count {
     only_copies: Vec<ImageReference>,
-    /// The number and the size of the only copies and the images without an answer.
+    /// The number and the total size of these images: the only copies, and the images whose registries do not answer.
     n_images: usize,
     bytes: u64,
 }

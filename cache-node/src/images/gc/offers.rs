@@ -1,5 +1,5 @@
-//! The unused images that have a CachedImage. The controllers offer them to the leader, and delete a CachedImage once
-//! the leader has approved that. Pure.
+//! Tracks the unused images that have a CachedImage. The controllers offer these images to the leader for deletion, and
+//! delete a CachedImage only after the leader has approved that. Pure.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,18 +19,18 @@ pub(crate) struct Offer {
     pub(crate) has_expired: bool,
 }
 
-/// The last offer, and the images of it that may go.
+/// The images of the latest offer, and the images whose deletion the leader has approved.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     offered: HashMap<ImageReference, Offer>,
     offered_at: Option<Instant>,
-    /// Whether an offer since the last scan had an expired image without an approval.
+    /// Whether the latest offer came after the last scan, and has an expired image that is not approved.
     has_news: bool,
     approved: HashMap<ImageReference, (Offer, RemovalReason, Instant)>,
 }
 
 impl Offers {
-    /// Replaces the offer, and returns the images of it that may go.
+    /// Replaces the offer, and returns the offered images whose deletion is approved.
     pub(super) fn replace(
         &mut self,
         offered: HashMap<ImageReference, Offer>,
@@ -78,7 +78,7 @@ impl Offers {
         }
     }
 
-    /// Returns why an image was lately approved.
+    /// Returns the reason for which the deletion of an image was approved, if the approval is still valid.
     pub(super) fn reason(&self, image: &ImageReference, now: Instant) -> Option<RemovalReason> {
         let (_, reason, at) = self.approved.get(image)?;
         (now < *at + VALID_FOR).then_some(*reason)

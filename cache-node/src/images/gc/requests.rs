@@ -20,8 +20,8 @@ use crate::peers::Ordinal;
 const COLLECTED_WITHIN: Duration = Duration::from_secs(10);
 /// A node that has not asked for free space for this long has enough. Nodes ask at least every eleven seconds.
 const SHORT_WITHIN: Duration = Duration::from_secs(15);
-/// Requests are ignored for this long after an eviction, until the nodes count the evicted replicas as free space. Nodes
-/// before version 0.3.0 do that only once they have deleted the replicas.
+/// Requests are ignored for this long after an eviction, until the nodes count the evicted replicas as free space. The
+/// longer time is for nodes older than version 0.3.0, which count that space only after deleting the replicas.
 const NOTICED_WITHIN: Duration = Duration::from_secs(4);
 const DELETED_WITHIN: Duration = Duration::from_secs(35);
 /// How long an evicted only copy is reported. The controllers ask every ten seconds.
@@ -31,16 +31,17 @@ const REPORTED_MAX: usize = 1000;
 /// The free space that a node asks for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct EvictionRequest {
-    /// Space that blobs may still take, and the size of the volume. Both are 0 for a node before version 0.3.0.
+    /// Space that blobs may still take. This and `total_bytes`, the size of the volume, are 0 if the node is older than
+    /// version 0.3.0.
     pub(crate) free_bytes: u64,
     pub(crate) total_bytes: u64,
-    /// Space that must be reclaimed before blobs may take any.
+    /// How far the disk is over its limit. This much must be reclaimed before any new blob fits.
     pub(crate) overdrawn_bytes: u64,
-    /// Space that is missing for a refused blob. Reclaiming only a part of it does not help.
+    /// Additional space that the node needs for a blob that it could not store. Reclaiming only a part does not help.
     pub(crate) blob_bytes: u64,
-    /// Space that is missing until the node has enough free space.
+    /// Additional space that the node needs to reach its target of free space.
     pub(crate) missing_bytes: u64,
-    /// Maximum space to reclaim, unless an image waits for it.
+    /// Maximum space to reclaim, unless an image that waits for space needs more.
     pub(crate) spare_bytes: u64,
     /// Whether images are evicted even if most other nodes have space.
     pub(crate) counts_alone: bool,
@@ -52,7 +53,8 @@ impl EvictionRequest {
         (disk.free_bytes, disk.overdrawn_bytes) = (self.free_bytes, self.overdrawn_bytes);
         disk.reserve_bytes = Thresholds::of(self.total_bytes).low_bytes.max(self.missing_bytes);
         disk.spare_bytes = self.spare_bytes;
-        // A blob that no waiting image explains may take half of the space for blobs.
+        // A refused blob may belong to no waiting image. Space is reclaimed for such a blob only if it takes at most
+        // half of the volume without the reserve.
         let refused_bytes = self.blob_bytes.saturating_add(self.free_bytes);
         let bytes_max = self.total_bytes.saturating_sub(disk.reserve_bytes) / 2;
         if self.blob_bytes > 0 && (self.total_bytes == 0 || refused_bytes <= bytes_max) {
@@ -79,19 +81,20 @@ struct Requested {
 }
 
 impl Requested {
-    /// Images are evicted only for new blobs. A lower quota or another process's files alone cause no eviction.
+    /// Whether new blobs have recently arrived on a nearly full disk. Images are evicted only then, so a lower quota or
+    /// another process's files alone cause no eviction.
     fn has_new_blobs(&self) -> bool {
         self.new_blobs_at.is_some_and(|at| at.elapsed() < SHORT_WITHIN)
     }
 }
 
-/// The images that were deleted without their grace period.
+/// The result of `kuik gc`: the images that were deleted while it waited.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Collected {
     pub(crate) n_images: u64,
     /// Size of the blobs that only these images needed.
     pub(crate) bytes: u64,
-    /// Those of the images that their registries no longer provide.
+    /// The deleted images that their registries no longer provide.
     pub(crate) only_copies: Vec<ImageReference>,
 }
 
@@ -143,7 +146,7 @@ impl GcRequests {
         self.is_filling.store(is_filling, Ordering::Relaxed);
     }
 
-    /// Replaces the unused images that the controllers offer, and returns those whose CachedImages may be deleted.
+    /// Replaces the unused images that the controllers offer. Returns the images whose CachedImages may be deleted.
     pub(crate) fn offer(&self, offered: HashMap<ImageReference, Offer>) -> Vec<(ImageReference, RemovalReason)> {
         self.offers().replace(offered, Instant::now())
     }
@@ -153,12 +156,13 @@ impl GcRequests {
         self.n_kept_longer.load(Ordering::Relaxed)
     }
 
-    /// Returns the images that stay because their registries do not confirm them. `None` if there are none.
+    /// Returns the number and size of the images that are kept because their registries have lost them, deny access, or
+    /// do not answer. `None` if there are no such images.
     pub(crate) fn irreplaceable(&self) -> Option<Irreplaceable> {
         *self.irreplaceable.borrow()
     }
 
-    /// Returns the only copies that this node has lately evicted.
+    /// Returns the only copies that this node has recently evicted.
     pub(crate) fn evicted_only_copies(&self) -> Vec<String> {
         let mut evicted = lock(&self.evicted_only_copies);
         evicted.retain(|(_, at)| at.elapsed() < REPORTED_FOR);
@@ -171,7 +175,7 @@ impl GcRequests {
         evicted.truncate(REPORTED_MAX);
     }
 
-    /// Notes an eviction, which outdates the requests for free space.
+    /// Notes an eviction, and discards the requests for free space, which were made before it.
     pub(super) fn note_eviction(&self) {
         let mut requested = lock(&self.requested);
         requested.short.clear();

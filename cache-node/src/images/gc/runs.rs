@@ -1,5 +1,5 @@
-//! Proposes the GC runs. They delete images from the replicated state, and advance the cluster's uptime, which measures
-//! how long an image has been unused.
+//! Proposes the GC runs: log entries that delete images from the replicated state. Each run also advances the cluster's
+//! uptime, the clock that measures how long an image has been unused.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of GC runs at the short interval after images were removed, enough for all nodes to delete their replicas.
 const N_URGENT: u32 = 8;
-/// Pause between two GC runs while records of an earlier version are indexed. It limits the load to about 2 % of a
-/// core.
+/// Pause between two GC runs when there is more to do than fits in one run. It limits the load to about 2 % of a core
+/// while the records that an earlier version of kuik wrote are indexed.
 const INDEXING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The GC runs of one leader.
@@ -38,7 +38,7 @@ pub(super) struct Runs {
     is_due: bool,
     /// Number of GC runs that are left at the short interval.
     n_urgent: u32,
-    /// What was deleted since `kuik gc` asked; `None` if it does not wait.
+    /// What was deleted since `kuik gc` asked; `None` unless that command is waiting.
     collected: Option<Collected>,
 }
 
@@ -48,7 +48,8 @@ impl Runs {
             metadata,
             requests,
             counted_until: Instant::now(),
-            // Until a new leader's first GC run, uses are dated as if the time without a leader counted as uptime.
+            // Run at once. Until a new leader's first GC run, pulls are dated as if the time without a leader counted
+            // as uptime.
             is_due: true,
             n_urgent: 0,
             collected: None,
@@ -79,7 +80,7 @@ impl Runs {
 
     pub(super) async fn run_if_due(&mut self) -> Result<(), WorkerError> {
         let interval = if self.n_urgent > 0 { URGENT_INTERVAL } else { INTERVAL };
-        // The records of an earlier version are indexed first.
+        // Nothing is removed until GC runs have indexed the records that an earlier version of kuik wrote.
         let is_indexed = view::collection(&self.metadata.local())?.is_indexed();
         if self.is_due || self.counted_until.elapsed() >= interval || !is_indexed {
             self.n_urgent = self.n_urgent.saturating_sub(1);
@@ -89,7 +90,7 @@ impl Runs {
         Ok(())
     }
 
-    /// Records up to when removed images have the one-day grace period.
+    /// Records that the images which were removed up to the uptime `through_s` have the one-day grace period.
     pub(super) async fn record_delay(&mut self, through_s: Option<u64>) -> Result<(), WorkerError> {
         if view::feature_level(&self.metadata.local())? >= FeatureLevel::KEEPING {
             self.run(&[], through_s).await?;
@@ -97,7 +98,8 @@ impl Runs {
         Ok(())
     }
 
-    /// Deletes images and earlier versions, or lets the controllers delete their CachedImages.
+    /// Deletes images and earlier versions of tags. For an image with a CachedImage, it only approves the deletion, and
+    /// the controllers then delete the CachedImage.
     pub(super) async fn delete(&mut self, all: Vec<(Image, RemovalReason)>) -> Result<(), WorkerError> {
         let (mut images, mut versions) = (Vec::new(), Vec::new());
         for (image, reason) in all {
@@ -108,7 +110,8 @@ impl Runs {
                     versions.push((EarlierVersion { tag, digest }, image.lost_since_s.is_some()));
                 }
                 _ if image.is_offered() => offers.approve(&image.name, reason, now),
-                // The controllers remove an image in the same way, whatever the reason.
+                // An image whose CachedImage was deleted always arrives here as removed. If the leader approved that
+                // deletion, record the original reason: expiry or eviction.
                 _ => images.push((offers.reason(&image.name, now).unwrap_or(reason), image)),
             }
         }
@@ -169,7 +172,7 @@ impl Runs {
         let outcome = self.metadata.write(command).await?;
         self.counted_until += Duration::from_secs(elapsed_s);
         for ((reason, image), mark) in images.iter().zip(marks) {
-            // An image stays if it was pulled or pinned since the scan.
+            // Report only actual deletions. The GC run skips an image that was pulled or pinned since the scan.
             let (state, name) = (self.metadata.local(), &image.name);
             let stays = |now: Usage| name.tag.is_some() || (now.by_digest && now != image.usage);
             if image.kind != Kind::Leftover
@@ -203,7 +206,7 @@ impl Runs {
     }
 }
 
-/// Returns an image in the form of a GC run. For an earlier version, that is its tag.
+/// Converts an image to an entry of a GC run. For an earlier version, the entry names its tag.
 pub(super) fn unused(image: &Image, reason: Option<RemovalReason>) -> UnusedImage {
     UnusedImage {
         reference: image.subject(),

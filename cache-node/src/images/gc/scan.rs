@@ -30,7 +30,8 @@ pub(super) struct Reader<'a, R> {
 }
 
 impl<'a, R: Read> Reader<'a, R> {
-    /// Takes the controllers' offer. An expired CachedImage is approved at once if no image goes with it.
+    /// Takes the controllers' offer. The deletion of an expired CachedImage is approved at once if it would not delete
+    /// an image, because the image is not cached or something else keeps it.
     pub(super) fn new(state: &'a R, requests: &GcRequests, now_s: u64) -> Result<Self, ReadError> {
         let (offered, mut offers) = (requests.offers().take(Instant::now()), HashMap::new());
         for (image, offer) in offered {
@@ -182,7 +183,8 @@ impl<'a, R: Read> Reader<'a, R> {
         let describe = |(digest, size_bytes): (Digest, u64)| {
             let state = match view::blob(self.state, &digest)? {
                 _ if reclaimable.contains(&digest) => BlobState::Reclaimable,
-                // That includes lost blobs. The images of a restored backup displace others only when they are pulled.
+                // A lost blob also counts as kept, and not as absent. So the images of a restored backup, whose blobs
+                // are all lost, displace other images only when they are pulled.
                 Some(_) => BlobState::Kept,
                 None => BlobState::Absent,
             };
@@ -194,7 +196,7 @@ impl<'a, R: Read> Reader<'a, R> {
         inventory.read_blobs(|image| blobs(self.digests(image)?), |image| blobs(newest(image)?))
     }
 
-    /// Returns the manifests that go with a candidate.
+    /// Returns the manifests that are deleted when this candidate is evicted.
     fn digests(&self, image: &Image) -> Result<Vec<Digest>, ReadError> {
         if image.is_version() {
             return Ok(Vec::from_iter(image.name.digest.clone()));
@@ -205,7 +207,8 @@ impl<'a, R: Read> Reader<'a, R> {
         }
     }
 
-    /// Converts a time of the wall clock. Time without a leader makes the result too early.
+    /// Converts a time of the wall clock to the cluster's uptime. The uptime stands still without a leader, so the
+    /// result is too early if there was no leader for a part of the time since then.
     fn uptime_at(&self, at_ms: u64) -> u64 {
         self.now_s.saturating_sub(self.now_ms.saturating_sub(at_ms) / 1000)
     }

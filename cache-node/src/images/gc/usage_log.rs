@@ -1,9 +1,10 @@
 //! Records which images are pulled through this node, so that the least recently used images are evicted first.
 //!
-//! The pull of a tag continues with requests by digest. These requests are not noted here
-//! ([`distribution::RequestContext::continues_pull`]): if they counted as a reason to keep an image, no image would
-//! ever be deleted together with its tag. The requests of a client without a proxy may reach different nodes, so for
-//! them the replicated state decides as well: a digest counts for a tag that has it and was just pulled.
+//! A client that pulls a tag goes on to request manifests by digest. These requests must not count as pulls by digest,
+//! or each digest would become an image of its own and outlive its tag. A proxy marks them, and they are not noted here
+//! ([`distribution::RequestContext::continues_pull`]). A client without a proxy does not mark them, and its requests
+//! may reach different nodes. Such a request counts as part of a tag's pull if the replicated state shows that a tag
+//! with this digest was just pulled.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,18 +23,21 @@ use crate::proposals::Proposals;
 use crate::pull::manifests::Manifests;
 use crate::worker::{Next, Worker, WorkerError};
 
-/// A use is recorded if the last recorded use is older than this fraction of the time for which an image stays in use.
+/// A pull is recorded only if the last recorded pull is older than the time for which an image counts as in use,
+/// divided by this number. That limits the writes for an image that is pulled often.
 const RECORDS_PER_USE: u64 = 20;
 const RECORDED_EVERY_MIN_S: u64 = 3;
-/// A use is also recorded after this fraction of the expiry delay, so that an image in use never expires.
+/// A pull is also recorded if the last recorded pull is older than the expiry time divided by this number, so that an
+/// image that is pulled regularly never expires.
 const RECORDS_PER_EXPIRY: u64 = 4;
 /// How long a noted pull of a new digest waits for its manifest to be recorded.
 const STORED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a request by digest waits for another node to record the pull of its tag.
 const TAG_RECORDED_WITHIN: Duration = Duration::from_secs(5);
-/// A digest counts for a tag whose last recorded pull is at most this old. That covers the pause between two records.
+/// A request by digest counts as part of a tag's pull if the tag's last recorded pull is at most this old. Not every
+/// pull is recorded, so this must be longer than the pause between two records.
 const TAG_PULLED_WITHIN_S: u64 = 60;
-/// How long a pulled blob waits for the end of its download.
+/// How long the pull of a blob is remembered while the blob is still being downloaded.
 const DOWNLOADED_WITHIN: Duration = Duration::from_mins(15);
 /// Maximum number of pulled images in memory between two flushes.
 const PULLED_MAX: usize = 5000;
@@ -54,7 +58,7 @@ struct Pulled {
     digest: Digest,
     /// Whether the state had the image at the time of the first pull.
     was_stored: bool,
-    /// Whether no proxy has told whether the request continues the pull of a tag.
+    /// Whether all pulls came from clients without a proxy, so that it is unknown whether they continue a tag's pull.
     is_direct: bool,
     /// Times of the first and the last pull.
     since: Instant,
@@ -83,7 +87,7 @@ impl UsageLog {
         }
     }
 
-    /// Notes that a client got the manifest of this `digest`. A client `is_direct` if it does not use a proxy.
+    /// Notes that a client got the manifest of this `digest`. `is_direct` means that the client does not use a proxy.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -125,7 +129,7 @@ impl UsageLog {
             return Ok(news);
         }
         let collection = view::collection(state)?;
-        // As in the recorded uses, the uptime begins with the first GC run.
+        // The state dates uses at 0 until the first GC run, so the uptime to compare them with must be 0 too.
         let has_begun = collection.at_ms > 0 || level < FeatureLevel::KEEPING;
         let uptime_s = if has_begun { collection.uptime_at(now_ms) } else { 0 };
         let is_recorded = |usage: Usage| uptime_s.saturating_sub(usage.used_at_s) < self.recorded_every_s;
@@ -153,7 +157,8 @@ impl UsageLog {
                 // A pull before the removal does not bring the image back.
                 Some(usage) if usage.released_at_s.is_some() => pulled.is_after_removal(usage, uptime_s),
                 Some(usage) => !is_recorded(usage) || (is_own_reason && !usage.by_digest),
-                // The manifest is kept only by another repository, or is still being stored.
+                // The image has no usage record: only another repository keeps the manifest, or it is still being
+                // stored.
                 None => is_own_reason && is_stored(state, &image)?,
             };
             if is_news {
@@ -177,7 +182,8 @@ impl UsageLog {
                 continue;
             }
             if view::blob(state, digest)?.is_none() {
-                // Without the record of its pull, it would count as the leftover of a load.
+                // The blob is still being downloaded. Remember the pull, because a blob without a manifest and without
+                // a recorded pull counts as the leftover of a failed load.
                 if at.elapsed() < DOWNLOADED_WITHIN {
                     self.lock_blobs().entry(blob).or_insert(at);
                 }
@@ -205,7 +211,7 @@ impl Pulled {
     }
 }
 
-/// Whether a tag that has just been pulled has this manifest now, directly or through an index.
+/// Whether a recently pulled tag currently points to this manifest, directly or through an index.
 fn has_pulled_tag(
     state: &impl Read,
     repository: &Repository,
@@ -251,7 +257,7 @@ impl Worker for UsageRecorder {
         if self.log.lock().is_empty() && self.log.lock_blobs().is_empty() {
             return Ok(Next::Interval);
         }
-        // The state must include the removals that came before the pulls.
+        // Catch up first, so that the local state has every removal that was committed before these pulls.
         self.metadata.linearizable().await?;
         let News { used, removed } = self.log.take_news(&self.metadata.local(), now_ms())?;
         for used in used.chunks(USAGE_AT_ONCE_MAX) {

@@ -1,5 +1,5 @@
-//! Promotes tags: a tag serves its newest image once that image is complete, including the platforms that the tag
-//! currently serves, unless a rule holds that image back.
+//! Promotes tags: makes a tag serve its candidate, the newest image from its source. The candidate must be complete,
+//! also for the platforms that the tag currently serves, and no cool-down or freeze may hold it back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,14 @@ use crate::pull::blobs::Blobs;
 use crate::request::RequestScope;
 use crate::worker::Worker;
 
-/// How long the candidate of a tag may take to be recorded. After that, it counts as replaced by another candidate.
+/// How long to wait until the tag's record names the candidate. After that, the worker assumes that another candidate
+/// has replaced it.
 const CANDIDATE_RECORDED_WITHIN: Duration = Duration::from_secs(60);
-/// How long a tag waits for the configuration of its old image to be read. After that, the old image counts as broken.
+/// How long a promotion waits while the configuration blob of the served image, which names its platform, cannot be
+/// read. After that, the tag is promoted without regard to that platform.
 const CONFIG_READ_WITHIN: Duration = Duration::from_mins(10);
-/// How long a client may take to request a platform of an index. A client that already has the image requests none.
+/// How long to wait for a client to request a platform of a new index, before the worker chooses the platforms itself.
+/// A client that already has the image requests no platform.
 const PLATFORM_REQUESTED_WITHIN: Duration = Duration::from_secs(15);
 
 /// A tag that is to serve `candidate`.
@@ -60,7 +63,8 @@ impl Completion {
             Some(record) if completeness::is_complete_in(&state, repository, candidate)? => {
                 completeness::requested_children_in(&state, repository, &record)?
             }
-            // The candidate may lack only proofs. New proofs do not change its record, so check again soon.
+            // The candidate is complete, but this repository may still lack proofs for it. A new proof does not change
+            // the manifest's record and so would not wake this item. Check again soon.
             Some(record) if record.is_complete() => {
                 self.tags.wait(key, vec![candidate.clone()], now + RETRY_AFTER);
                 return Ok(());
@@ -90,7 +94,7 @@ impl Completion {
             }
         }
         if is_held_back {
-            // A change of the tag or of the rules adds it again.
+            // The tag is added to the waitlist again when its record or its rules change.
             self.tags.remove(key);
             return Ok(());
         }
@@ -111,8 +115,9 @@ impl Completion {
         Ok(())
     }
 
-    /// Fetches platforms of an index from which no client requests any: the platforms that the tag is `serving`, or else
-    /// the cluster's. No client has received an index that `is_held_back`.
+    /// Fetches platforms of a candidate index of which no client has requested any platform. It chooses the platforms
+    /// of the image that the tag is `serving`, or else the platforms of the cluster. If the index `is_held_back`, no
+    /// client has received it, so there is no point in waiting for a client's request first.
     fn request_platforms(
         &mut self,
         key: &PendingTag,

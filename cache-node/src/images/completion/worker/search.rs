@@ -75,8 +75,8 @@ impl Completion {
         }
     }
 
-    /// If an image loses a blob, the blob may be present again before the loss is recorded for all images. Then only a
-    /// scan finds the degraded image.
+    /// Appends a manifest to `changed`, and schedules a scan if the manifest has lost a blob. `note_blob` can miss such
+    /// a loss, because the blob may be present again before the loss is recorded for all of its images.
     fn note_manifest(&mut self, state: &impl Read, digest: Digest, changed: &mut Vec<Digest>) -> Result<(), ReadError> {
         if view::manifest(state, &digest)?.is_some_and(|record| record.completeness == Completeness::Degraded) {
             self.scan.request_later(Instant::now());
@@ -85,7 +85,8 @@ impl Completion {
         Ok(())
     }
 
-    /// A lost blob makes images incomplete, and only a scan of the tags finds those images.
+    /// Appends a blob to `changed`, and requests a scan if the blob is lost. Its images are then incomplete, and only a
+    /// scan of the tags finds them.
     fn note_blob(&mut self, state: &impl Read, digest: Digest, changed: &mut Vec<Digest>) -> Result<(), ReadError> {
         if view::blob(state, &digest)?.is_some_and(|blob| blob.present().is_none()) {
             self.scan.request();
@@ -94,7 +95,8 @@ impl Completion {
         Ok(())
     }
 
-    /// A repository that links a complete image of another repository needs its own proofs.
+    /// Appends the target of a link to `changed`. If the target is an image that is complete through another
+    /// repository, adds it to the waitlist, because this repository still needs its own proofs.
     fn note_link(
         &mut self,
         state: &impl Read,
@@ -114,8 +116,8 @@ impl Completion {
         Ok(())
     }
 
-    /// Adds the newest image of a tag if it is not complete and this node may own it. While a rule holds that image
-    /// back, the same applies to the served image.
+    /// Adds a tag's candidate to the waitlists, if this node may own it. Also adds the served image if it is
+    /// incomplete, unless the candidate is about to replace it.
     fn add_unfinished(&mut self, state: &impl Read, image: &Image) -> Result<(), ReadError> {
         let (repository, record) = (&image.repository, &image.record);
         let is_outdated =

@@ -11,7 +11,8 @@ pub(super) enum Step {
     Done,
     /// Request the tag from the source.
     ResolveTag,
-    /// Ask the source about a complete tag that a mirror has resolved. A failure is no error of the image.
+    /// Ask the source registry to confirm a cached tag whose digest came from a mirror. A failure is not recorded as an
+    /// error of the image.
     ConfirmTag,
     FetchManifests(Vec<Digest>),
     CompleteImage {

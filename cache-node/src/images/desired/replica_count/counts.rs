@@ -15,7 +15,8 @@ use super::nodes::{NodeChange, NodeState, Nodes};
 use super::tally::{Loss, NodeAnswer, tally};
 use crate::peers::Ordinal;
 
-/// How often a blob is counted if one of its replica nodes does not report losses, as nodes of earlier versions do not.
+/// How often the nodes are asked whether they may have lost replicas. A blob is also counted this often if one of its
+/// replica nodes cannot tell, because it runs an earlier version or its disk does not respond.
 pub(super) const COUNT_EVERY: Duration = Duration::from_secs(15);
 /// How soon a blob without enough replicas is counted again. This pause grows to an eighth of the time since its
 /// replicas last changed. So a new replica is noticed soon, and blobs that stay under-replicated on full disks cost
@@ -61,7 +62,7 @@ struct CountedBlob {
     copies: usize,
     /// When the blob's replicas, or the nodes that could have a replica, last changed.
     changed_at: Instant,
-    /// The result of the last count alone.
+    /// The result of the last count, which the next count has to confirm.
     loss: Loss,
     /// The result that the last two counts agree on.
     confirmed_loss: Loss,
@@ -87,7 +88,7 @@ impl Answers {
     fn loss(&self, index: usize) -> Loss {
         let is_asked = |node| self.nodes.contains(node);
         match tally(&self.answers, index) {
-            // A node that was not asked may have it.
+            // The loss is not certain unless every node of the cluster was asked.
             Loss::Certain if !self.cluster.as_ref().is_some_and(|nodes| nodes.iter().all(is_asked)) => Loss::No,
             loss => loss,
         }
@@ -95,7 +96,7 @@ impl Answers {
 }
 
 impl Counts {
-    /// Adds an image that needs this blob.
+    /// Notes that one more image needs this blob.
     pub(super) fn add(&mut self, blob: DesiredBlob, now: Instant) {
         let digest = blob.digest.clone();
         let Some(known) = self.blobs.get_mut(&digest) else {
@@ -113,7 +114,7 @@ impl Counts {
         known.blob = blob;
     }
 
-    /// Removes an image that needed this blob. Forgets the blob after the last one.
+    /// Notes that one image fewer needs this blob. Forgets the blob when no image needs it.
     pub(super) fn remove(&mut self, digest: &Digest) {
         let Some(known) = self.blobs.get_mut(digest) else {
             return;
@@ -255,8 +256,8 @@ impl CountedBlob {
         has_changed
     }
 
-    /// Whether the blob is unavailable, or so short of replicas that other nodes create new replicas. The replicas of a
-    /// node that may only be restarting are not replaced.
+    /// Whether the blob has no reachable replica, or has so few replicas that other nodes will create new ones. A
+    /// replica on a node that may only be restarting still counts, because it is not replaced.
     fn lacks_replicas(&self, nodes: &Nodes, copies_wanted: usize) -> bool {
         let staying = self.replica_nodes.iter().filter(|holder| !nodes.is_down(**holder));
         self.copies == 0 || staying.count() < copies_wanted

@@ -7,8 +7,8 @@ use crate::peers::Ordinal;
 /// The response of a node to the query whether it may have lost replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NodeState {
-    /// The node responds. As long as its token is unchanged, it has every replica that it has reported. Without a
-    /// token, that is unknown.
+    /// The node responds. Its token changes whenever it may have lost a replica, so an unchanged token means that it
+    /// still has every replica that it has reported. Without a token, that is unknown.
     Up {
         token: Option<u64>,
     },
@@ -92,7 +92,8 @@ impl Nodes {
         node.is_some_and(|node| node.state == NodeState::Down)
     }
 
-    /// Whether a node's state will change when the node loses a replica or becomes available again.
+    /// Whether a loss of replicas on this node will show as a change of its state. That is not so for a node that
+    /// responds without a token.
     pub(super) fn reports_losses(&self, ordinal: Ordinal) -> bool {
         let node = self.nodes.get(&ordinal);
         node.is_some_and(|node| node.state != NodeState::Up { token: None })
