@@ -7,14 +7,15 @@ use oci::{Digest, ImageReference, SourceHost};
 
 use crate::rules::Rules;
 
-/// How long an answer holds. A lost image is marked as an only copy by then.
+/// How long a "yes" or "no" is valid. An image that its registry has lost is marked as an only copy within this time,
+/// so it stays protected afterwards.
 const VALID_S: u64 = 120;
 /// The pause before a question without an answer is repeated. It doubles up to the maximum.
 const RETRY_S: u64 = 15;
 const RETRY_MAX_S: u64 = 600;
 /// After this many checks in a row without an answer, a registry gets no request for [`RETRY_S`].
 const FAILURES_MAX: u32 = 8;
-/// Limits of the remembered images and registries. A forgotten image is asked for again.
+/// Maximum numbers of remembered images and registries. If an answer is forgotten, the question is asked again.
 const IMAGES_MAX: NonZeroUsize = NonZeroUsize::new(20_000).expect("not zero");
 const HOSTS_MAX: NonZeroUsize = NonZeroUsize::new(1000).expect("not zero");
 
@@ -36,9 +37,10 @@ pub struct Question {
 pub enum Topic {
     /// Could a pull get the image from its source registry again, with all its layers?
     Deletion,
-    /// The same, but only to find only copies early. The answer approves no deletion.
+    /// The same question as `Deletion`, but asked only to find only copies early. The answer does not allow a deletion.
     Survey,
-    /// Would a pull get the blobs now, from the source registry, a mirror or a parent?
+    /// Would a pull get the missing blobs now, from the source registry, a mirror or a parent cache? Other images are
+    /// evicted for a waiting image only if so.
     Admission,
 }
 
@@ -56,7 +58,7 @@ pub enum Answer {
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// `None` after a survey.
+    /// `None` after a survey, whose answer must not allow a deletion.
     answer: Option<Answer>,
     at_s: u64,
     /// The number of checks in a row without an answer, and the time of the first one.
@@ -69,7 +71,7 @@ struct Entry {
 pub(crate) struct Answers {
     rules: Rules,
     images: LruCache<ImageReference, Entry>,
-    /// The number of checks in a row without an answer, and the time of the last one.
+    /// For each registry, the number of checks in a row without an answer, and the time of the last such check.
     hosts: LruCache<SourceHost, (u32, u64)>,
 }
 
@@ -81,7 +83,8 @@ impl Question {
 }
 
 impl Entry {
-    /// An image that nobody has asked for again is no longer about to be deleted.
+    /// Whether the image is kept for lack of an answer. A failed check that has not been repeated for a long time does
+    /// not count, because the image is then no longer about to be deleted.
     fn is_unanswered(&self, now_s: u64) -> bool {
         self.n_failures > 0 && now_s < self.at_s + 2 * RETRY_MAX_S
     }
@@ -96,12 +99,12 @@ impl Answers {
         }
     }
 
-    /// Returns the last answer, unless it had run out at `at_s`.
+    /// Returns the last answer, if it was still valid at `at_s`.
     pub(crate) fn get(&self, image: &ImageReference, at_s: u64) -> Option<Answer> {
         self.answer_of(self.images.peek(image)?, at_s)
     }
 
-    /// Whether the last answer was not "yes", and had not run out at `at_s`.
+    /// Whether the last answer was "no" or "unknown", and was still valid at `at_s`.
     pub(crate) fn is_negative(&self, image: &ImageReference, at_s: u64) -> bool {
         self.get(image, at_s).is_some_and(|answer| answer != Answer::Yes)
     }
@@ -130,7 +133,7 @@ impl Answers {
         failures.is_some_and(|(n_failures, at_s)| *n_failures >= FAILURES_MAX && now_s < at_s + pause_s)
     }
 
-    /// Returns the registries whose last checks have all failed, however long ago that was.
+    /// Returns the registries whose last `FAILURES_MAX` checks have all failed, however long ago that was.
     pub(crate) fn failing_hosts(&self) -> impl Iterator<Item = &SourceHost> {
         let failing = self
             .hosts
@@ -139,7 +142,7 @@ impl Answers {
         failing.map(|(host, _)| host)
     }
 
-    /// Returns when the registry was last asked for an image.
+    /// Returns when the last check of an image ended.
     pub(crate) fn asked_at_s(&self, image: &ImageReference) -> Option<u64> {
         self.images.peek(image).map(|entry| entry.at_s)
     }

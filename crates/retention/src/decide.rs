@@ -1,4 +1,4 @@
-//! The one function that decides what stays.
+//! Decides which images to delete, and what to ask their registries first.
 
 use meta::RemovalReason;
 use oci::ImageReference;
@@ -13,7 +13,8 @@ use crate::scan::Inventory;
 
 /// At most this many expired images are checked in a second, so that 10,000 take about five minutes.
 const EXPIRY_BATCH: usize = 32;
-/// After this time, an eviction takes the images that are confirmed so far. A slow registry then delays only the rest.
+/// After this time, an eviction stops waiting for all answers and deletes the images that are confirmed so far. A slow
+/// registry then delays only the remaining images.
 const EVICTION_S: u64 = 15;
 
 /// What to do next.
@@ -45,12 +46,13 @@ pub(crate) struct Facts<'a> {
     pub(crate) now_s: u64,
 }
 
-/// Returns what to ask and what to delete. An image whose deletion could lose something goes only after its registry has
-/// confirmed it. The exceptions are removed images, and only copies that make room after a warning.
+/// Returns what to ask and what to delete. A usable image is deleted only after its registry has confirmed that it
+/// still has the image. There are two exceptions: images that somebody has removed, and only copies (images that their
+/// registry has lost or denies) that must make room after a warning.
 pub(crate) fn decide(facts: Facts<'_>) -> Decision {
     let Inventory { due, lineup, at_s } = facts.inventory;
     if !due.removed.is_empty() {
-        // The nodes ask again if that does not free enough.
+        // Delete removed images before evicting anything. The nodes ask for space again if that does not free enough.
         let removed = due.removed.iter().map(|image| (image.clone(), RemovalReason::Removed));
         return Decision {
             delete: removed.collect(),
@@ -79,7 +81,8 @@ fn expire(facts: Facts<'_>) -> Decision {
     let is_refused = |image: &Image| facts.memory.deletions.is_negative(&image.name, facts.inventory.at_s);
     let open = batch().filter(|image| !facts.is_confirmed(image) && !is_refused(image));
     let ask: Vec<Question> = open.map(may_it_go).collect();
-    // The batch moves on only once a second. A slow check holds back no other image.
+    // Answered images leave the batch at most once a second, which limits the rate of checks. They do not wait for the
+    // rest of the batch, so a slow check holds back no other image.
     let settled = batch().filter(|image| facts.is_confirmed(image) || is_refused(image));
     let settled = settled.filter(|_| facts.memory.expired_at_s != Some(facts.now_s));
     let (confirmed, refused): (Vec<&Image>, _) = settled.partition(|image| facts.is_confirmed(image));
@@ -118,7 +121,8 @@ fn evict(facts: Facts<'_>, plan: &Plan<'_>) -> Decision {
     let n_victims = if ask.is_empty() {
         plan.victims.len()
     } else if is_admitted && facts.now_s >= facts.inventory.at_s + EVICTION_S {
-        // An only copy goes only as a part of a whole plan.
+        // The answers are overdue, so evict the confirmed images at the front of the plan. Stop at the first only copy,
+        // which may be evicted only when the whole plan is confirmed.
         victims()
             .take_while(|one| one.rank != Rank::OnlyCopy && is_cleared(one))
             .count()
@@ -143,13 +147,15 @@ fn may_it_go(image: &Image) -> Question {
 }
 
 impl Facts<'_> {
-    /// Whether the deletion of an image loses nothing.
+    /// Whether an image may be deleted: its registry has just confirmed that it has the image, or no confirmation is
+    /// needed.
     fn is_confirmed(&self, image: &Image) -> bool {
         !image.needs_confirmation(self.rules)
             || self.memory.deletions.get(&image.subject(), self.now_s) == Some(Answer::Yes)
     }
 
-    /// Returns the open question whether a pull would get the blobs that a waiting image lacks.
+    /// Returns the question whether a pull would get the blobs that a waiting image lacks. `None` if the answer is
+    /// already "yes", or if the rules require no checks.
     fn admission_question(&self, waiting: &Waiting) -> Option<Question> {
         let image = &waiting.image.name;
         if !self.rules.keeps_only_copies || self.memory.admissions.get(image, self.now_s) == Some(Answer::Yes) {

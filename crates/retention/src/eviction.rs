@@ -1,7 +1,8 @@
-//! Chooses the images to evict: no more than helps.
+//! Chooses the images to evict, and chooses no more of them than necessary.
 //!
-//! Space is reclaimed for each waiting image that then fits, and to bring the disks back to their reserve. All sizes are
-//! those of the replicas on the disks that are short of space.
+//! Space is reclaimed for two purposes. The first is to admit waiting images, which are images that lack blobs for want
+//! of space; an image is admitted only if it then fits completely. The second is to restore each disk's reserve of free
+//! space. All sizes count only the replicas on the disks that are short of space.
 
 mod queue;
 
@@ -20,7 +21,8 @@ pub(crate) struct Eviction<'a> {
     pub(crate) lineup: &'a Lineup,
     pub(crate) memory: &'a Memory,
     pub(crate) rules: &'a Rules,
-    /// The time of the scan. A refusal holds until the next scan, so that the planning ends.
+    /// The time of the scan. Answers are judged at this time, so a negative answer stays valid until the next scan.
+    /// Otherwise a refused image could return to the plan again and again, and the planning would never end.
     pub(crate) at_s: u64,
 }
 
@@ -30,18 +32,18 @@ pub(crate) struct Plan<'a> {
     pub(crate) victims: Vec<&'a Candidate>,
     /// The waiting images that get the space.
     pub(crate) admitted: Vec<&'a Waiting>,
-    /// The size of the largest blob that the other waiting images lack.
+    /// The size of the largest blob that a waiting image lacks, among the images that were not admitted.
     pub(crate) rejected_blob_bytes: u64,
 }
 
-/// The waiting images, sorted by whether they get space.
+/// The waiting images, divided into those that get space and those that do not.
 #[derive(Default)]
 struct Admission<'a> {
     admitted: Vec<&'a Waiting>,
     rejected: Vec<&'a Waiting>,
     /// The blobs that the admitted images lack.
     absent: BTreeSet<usize>,
-    /// How many candidates at the front of the queue may go for all admitted images.
+    /// How many candidates at the front of the queue may be evicted. Every admitted image may displace all of them.
     n_allowed: usize,
 }
 
@@ -90,7 +92,8 @@ impl<'a> Eviction<'a> {
         admission
     }
 
-    /// A pulled image displaces no image in use, since the two would evict each other in turn.
+    /// Whether `candidate` may be evicted to make room for `waiting`. An image that was merely pulled never displaces
+    /// an image in use, since the two would evict each other in turn.
     fn may_displace(&self, waiting: &Waiting, candidate: &Candidate) -> bool {
         let (waiting, victim) = (&waiting.image, &candidate.image);
         let is_newer = waiting.is_in_use(self.rules, self.at_s) || victim.used_at_s <= waiting.used_at_s;
@@ -102,7 +105,8 @@ impl<'a> Eviction<'a> {
         }
     }
 
-    /// The exception to the rule: only copies make room for the first rejected image in use that then fits.
+    /// The last resort: finds the first rejected image that is in use and would fit if only copies were evicted too.
+    /// Returns that image, and the images to evict for it.
     fn with_only_copies(
         &self,
         admission: &Admission<'a>,
@@ -115,7 +119,9 @@ impl<'a> Eviction<'a> {
         let deserves =
             |waiting: &&Waiting| waiting.image.is_in_use(self.rules, self.at_s) && self.is_available(waiting);
         admission.rejected.iter().copied().filter(deserves).find_map(|waiting| {
-            // An image that has not been pulled since this one began to wait is soon out of use. That is worth the wait.
+            // An image that has not been pulled since `waiting` began to wait will soon be out of use, and can be
+            // evicted then. Such images come before the only copies in this queue. If any of them is needed, the plan
+            // is dropped, because waiting for them is better than evicting an only copy.
             let since_s = self.memory.waiting_since_s.get(&waiting.image.name).copied();
             let is_fading =
                 |one: &Candidate| Some(one.image.used_at_s) <= since_s && one.image.name != waiting.image.name;
@@ -131,10 +137,13 @@ impl<'a> Eviction<'a> {
         })
     }
 
-    /// Returns the space to reclaim from unused images whether or not an image waits: for the reserve if that ends the
-    /// shortage, and for a refused blob that no waiting image explains, such as a replica.
+    /// Returns how much space to reclaim from unused images on each disk, whether or not an image waits. There are two
+    /// reasons. The reserve is restored, if the unused images bring the disk within half a reserve of its target. And
+    /// room is made for a blob that the node has refused but that no waiting image accounts for, such as a replica from
+    /// another node.
     fn headroom(&self, admission: &Admission<'a>, queue: &Queue<'a>) -> Sizes {
-        // The newest image stays even if it fills the reserve, and its download took so long that it is no longer in use.
+        // The most recently used image is never evicted for the reserve. Its download may have taken so long that it no
+        // longer counts as in use.
         let is_unused = |one: &Candidate| match one.rank {
             Rank::Replaceable => one.image.used_at_s < self.lineup.last_use_s,
             rank => rank < Rank::Replaceable,
@@ -144,7 +153,8 @@ impl<'a> Eviction<'a> {
             self.most(queue, n_unused),
             self.lineup.sizes(admission.absent.iter().copied()),
         );
-        // No image goes for the layers of an image that cannot become complete.
+        // The stored layers of rejected images count as free space, so that nothing is evicted to make up for an image
+        // that cannot become complete.
         let stored = admission.rejected.iter().flat_map(|waiting| &waiting.stored);
         let wasted = self.lineup.sizes(stored.copied().collect::<BTreeSet<_>>());
         let explained_bytes = self.largest_absent_blob(&Vec::from_iter(&self.lineup.waiting));
@@ -162,7 +172,8 @@ impl<'a> Eviction<'a> {
         self.lineup.disks.iter().enumerate().map(of_disk).collect()
     }
 
-    /// Returns what the first candidates free, together with the images beyond the lineup if those may go too.
+    /// Returns the most space that evicting the first `n_candidates` can free. If these are all candidates and the scan
+    /// has left out further ones, assumes that those further images can free up to each disk's `spare_bytes`.
     fn most(&self, queue: &Queue<'a>, n_candidates: usize) -> Sizes {
         let freed = queue.freed_by(n_candidates);
         if self.lineup.has_more && n_candidates == queue.len() {

@@ -1,4 +1,4 @@
-//! Finds the images whose time has come: removed images at the end of their grace period, and expired images.
+//! Finds the images that are due for deletion: removed images at the end of their grace period, and expired images.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ pub(crate) const FOUND_MAX: usize = 5000;
 /// If more than half of all images were removed together, their grace period is a day: somebody may have deleted all
 /// CachedImages by mistake.
 const GRACE_OF_MOST_S: u64 = 24 * 3600;
-/// Up to this many images never get the one-day grace period, as they can be fetched again quickly.
+/// A removal of at most this many images never gets the one-day grace period, as they can be fetched again quickly.
 const FEW: usize = 10;
 /// Images with the one-day grace period are counted again after this time, so that they stop being reported soon after
 /// they are desired again. Expired images that their registries have not confirmed are also looked at again.
@@ -41,7 +41,7 @@ pub(crate) struct Due {
     pub(crate) removed: Vec<Image>,
     /// These images go if their registries still have them.
     pub(crate) expired: Vec<Image>,
-    /// The time before which another scan would find nothing that is due, whatever happens until then.
+    /// The earliest time at which another scan could find an image that is due, even if images are removed meanwhile.
     pub(crate) next_at_s: u64,
     /// The number of removed images that have the one-day grace period, because they are or were the majority.
     pub(crate) n_kept_longer: usize,
@@ -73,7 +73,7 @@ impl Expiry {
         }
     }
 
-    /// Examines the next image. It `is_unconfirmed` if its registry has lost it, refuses it or does not answer.
+    /// Examines the next image. `is_unconfirmed` means that its registry has lost it, denies access or does not answer.
     pub(crate) fn add(&mut self, image: &Image, is_unconfirmed: bool) {
         self.due.n_images += usize::from(!image.is_version());
         if let (Kind::Removed, Some(at_s)) = (image.kind, image.usage.released_at_s) {
@@ -135,7 +135,8 @@ impl Expiry {
     }
 
     fn goes_at_s(&self, removed_at_s: u64) -> u64 {
-        // A removal may be dated ahead of now: a new leader does not count the time since the last GC run as uptime.
+        // A removal may be dated in the future, because a new leader does not count the time since the last GC run as
+        // uptime.
         let served_s = served_s(self.grace_s(removed_at_s));
         removed_at_s.min(self.now_s).saturating_add(served_s)
     }
@@ -146,14 +147,15 @@ impl Expiry {
             .rules
             .expiry_s
             .map(|expiry_s| self.first_used_at_s.saturating_add(expiry_s));
-        // Any image may be removed in the next second.
+        // An image that is removed right after this scan is due at this time, so the next scan must not come later.
         let of_next_removal = self.now_s.saturating_add(served_s(self.rules.grace_s));
         let later = ends.filter(|at_s| *at_s > self.now_s);
         later.chain(expiry).fold(of_next_removal, u64::min)
     }
 }
 
-/// Returns how long a removed image stays in the state: at least half of its grace period.
+/// Returns how long a removed image stays in the state: its grace period minus the time that nodes take to delete the
+/// blobs, but at least half of the grace period.
 fn served_s(grace_s: u64) -> u64 {
     grace_s - DELETION_S.min(grace_s / 2)
 }

@@ -9,17 +9,19 @@ use crate::rules::Rules;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Image {
-    /// An earlier version has both the tag and its own digest.
+    /// The tag or the digest. The name of an earlier version has both: the tag, and the version's own digest.
     pub name: ImageReference,
     /// Why the cache has it.
     pub kind: Kind,
     /// Its record at the time of the scan. A deletion has no effect if the record has changed since.
     pub usage: Usage,
-    /// Its last pull, or the end of its last pod. An earlier version counts as used when it was replaced.
+    /// The time of its last pull, or of the end of its last pod. An earlier version counts as used when it was
+    /// replaced.
     pub used_at_s: u64,
     /// How much of it the cache has.
     pub cached: Cached,
-    /// Since when its registry has lost it or denies access. An earlier version has the value of its tag.
+    /// If it is an only copy: the time since which its registry has lacked it or denied access. An earlier version has
+    /// the value of its tag.
     pub lost_since_s: Option<u64>,
 }
 
@@ -35,7 +37,7 @@ pub enum Kind {
     Pulled,
     /// Only its CachedImage keeps it, and the controllers offer to delete that object.
     Offered,
-    /// The same, and the CachedImage is past its expiry date.
+    /// Like `Offered`, and the CachedImage is past its expiry date.
     OfferedAsExpired,
     /// It is the version to which its tag would be rolled back.
     PreviousVersion,
@@ -62,14 +64,17 @@ pub enum Cached {
 /// The order of eviction. Within a rank, the least recently used image goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rank {
-    /// It cannot be served, and does not wait for space.
+    /// It cannot be served: it was never complete and does not wait for space, it is too large to ever fit, or it is
+    /// the leftover of a failed load.
     Useless,
     Removed,
     /// A pull could get it again.
     Replaceable,
-    /// The same, but it is in use. It goes only for a wanted image, which cannot be evicted in return.
+    /// A pull could get it again, but it is in use. It is evicted only for a `Kind::Wanted` image. Such an image is
+    /// never evicted, so the two cannot displace each other in turn.
     InUse,
-    /// Its registry has lost it, and it is not in use. It goes only for an image in use, after a warning.
+    /// Its registry has lost it or denies access, and it is not in use. It is evicted only to make room for an image in
+    /// use, and only after a warning.
     OnlyCopy,
 }
 
@@ -96,15 +101,17 @@ impl Image {
         matches!(self.kind, Kind::Offered | Kind::OfferedAsExpired)
     }
 
-    /// Returns the name that its registry has to confirm. Registries routinely delete the builds that a tag has left
-    /// behind, so an earlier version may go whenever its tag could.
+    /// Returns the name that its registry has to confirm before a deletion. For an earlier version, that is its tag:
+    /// registries routinely delete the earlier builds of a tag, so an earlier version may be deleted whenever its tag
+    /// could be.
     pub fn subject(&self) -> ImageReference {
         let mut subject = self.name.clone();
         subject.digest.take_if(|_| self.is_version());
         subject
     }
 
-    /// The one definition of "in use": a pod uses the image, or it was used in the last ten minutes.
+    /// Whether the image is in use: it is wanted, or it was used in the last ten minutes. All of retention uses this
+    /// definition.
     pub(crate) fn is_in_use(&self, rules: &Rules, now_s: u64) -> bool {
         match self.kind {
             Kind::Wanted => true,
@@ -113,13 +120,14 @@ impl Image {
         }
     }
 
-    /// Whether it lacks blobs for which other images may be evicted.
+    /// Whether it waits for space: it lacks blobs, and is wanted or was pulled recently. Other images may be evicted
+    /// for it.
     pub(crate) fn is_waiting(&self, rules: &Rules, now_s: u64) -> bool {
         let is_recent = self.kind != Kind::Removed && self.unused_s(now_s) < rules.waiting_s();
         self.cached != Cached::Complete && (self.kind == Kind::Wanted || is_recent)
     }
 
-    /// Whether its deletion would lose something unless its registry has it.
+    /// Whether it may be deleted only after its registry has confirmed that it still has the image.
     pub(crate) fn needs_confirmation(&self, rules: &Rules) -> bool {
         let is_worthless = matches!(self.kind, Kind::Removed | Kind::Leftover) || self.cached == Cached::Never;
         rules.keeps_only_copies && !is_worthless
@@ -135,11 +143,12 @@ impl Image {
         match self.kind {
             Kind::Wanted | Kind::Attachment => None,
             Kind::Removed => Some(Rank::Removed),
-            // Its load may still be running.
+            // A recent leftover may belong to a load that is still running.
             Kind::Leftover => (!is_in_use).then_some(Rank::Useless),
             _ if self.cached == Cached::Never && !self.is_waiting(rules, now_s) => Some(Rank::Useless),
             _ if self.is_only_copy(rules) => {
-                // A registry that refuses everything for a moment must not cost an image.
+                // An image must have been an only copy for the whole warning period before it can be evicted as one. A
+                // registry may deny everything for just a moment.
                 let is_certain = self.lost_since_s <= now_s.checked_sub(rules.warning_s());
                 (is_certain && !is_in_use).then_some(Rank::OnlyCopy)
             }

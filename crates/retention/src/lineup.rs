@@ -8,16 +8,18 @@ use oci::{Digest, ImageReference};
 use crate::image::{Cached, Image, Kind, Rank};
 use crate::space::{self, Blob, BlobState, Disk, Sizes, covers, each};
 
-/// Maximum number of images of each kind that one scan lines up.
+/// Maximum number of candidates that one scan keeps in each group: only copies, images of failing registries, and all
+/// other images.
 pub(crate) const CANDIDATES_MAX: usize = 1000;
 /// Maximum number of wanted images, and of pulled images, that one scan finds space for.
 const WAITING_MAX: usize = 100;
 
-/// Selects the first images of the order, in bounded memory.
+/// Collects the first images in the order of eviction, and the images that wait for space, in bounded memory.
 #[derive(Debug, Default)]
 pub(crate) struct Selection {
     replaceable: BTreeMap<Place, Image>,
-    /// The images of failing registries have places of their own, so that they cannot crowd out all others.
+    /// The images of failing registries. They have a separate limit, so that they cannot crowd out the images that can
+    /// be confirmed and evicted.
     doubtful: BTreeMap<Place, Image>,
     only_copies: BTreeMap<Place, Image>,
     wanted: Vec<Image>,
@@ -25,20 +27,21 @@ pub(crate) struct Selection {
     pub(crate) last_use_s: u64,
 }
 
-/// A tag takes its earlier versions with it, so they come first if their times are equal.
+/// The sort key of a candidate: its rank, its last use, whether it is an earlier version, and its name. If the times
+/// are equal, earlier versions come before their tag, because evicting the tag would delete them too.
 type Place = (Rank, u64, Reverse<bool>, ImageReference);
 
-/// The images that an eviction is about.
+/// The input of an eviction: the candidates, the images that wait for space, their blobs, and the disks.
 #[derive(Debug, Default)]
 pub(crate) struct Lineup {
     /// The disks that are short of space.
     pub(crate) disks: Vec<Disk>,
     pub(crate) candidates: Vec<Candidate>,
-    /// Whether further replaceable images follow the candidates.
+    /// Whether the scan has reached its limit, so that there may be more replaceable images than the candidates.
     pub(crate) has_more: bool,
-    /// The last use of any image.
+    /// The time of the most recent use of any image.
     pub(crate) last_use_s: u64,
-    /// In the order in which they get space: wanted images, and then the most recently pulled.
+    /// The images that wait for space, in the order in which they get it: wanted images, then the most recently pulled.
     pub(crate) waiting: Vec<Waiting>,
     pub(crate) blobs: Vec<Blob>,
     /// How many candidates have each of the blobs.
@@ -49,14 +52,14 @@ pub(crate) struct Lineup {
 pub(crate) struct Candidate {
     pub(crate) image: Image,
     pub(crate) rank: Rank,
-    /// Positions in [`Lineup::blobs`].
+    /// The blobs that its eviction may free, as positions in [`Lineup::blobs`].
     pub(crate) blobs: Vec<usize>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) image: Image,
-    /// The blobs of its newest version, as positions in [`Lineup::blobs`].
+    /// The missing blobs of its newest version, as positions in [`Lineup::blobs`]. `stored` has the remaining blobs.
     pub(crate) absent: BTreeSet<usize>,
     pub(crate) stored: BTreeSet<usize>,
 }
@@ -156,8 +159,9 @@ impl Lineup {
         Ok(())
     }
 
-    /// A pulled image that would not even fit after the eviction of all candidates is useless. Its layers would take the
-    /// space that is reclaimed for other images.
+    /// Moves oversized images to the front of the candidates. An image is oversized if it was never complete, and would
+    /// not fit even after the eviction of all other candidates. Its layers would only take up the space that is
+    /// reclaimed for other images.
     fn put_oversized_first(&mut self) {
         let reclaimable = (0..self.blobs.len()).filter(|blob| self.n_holders[*blob] > 0);
         let most = self.sizes(reclaimable);

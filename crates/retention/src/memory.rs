@@ -13,16 +13,17 @@ const REFUSED_FOR_S: u64 = 3600;
 
 #[derive(Debug)]
 pub(crate) struct Memory {
-    /// The answers about images that may be deleted, and about images that wait for space.
+    /// The answers about images that may be deleted. `admissions` has the answers about images that wait for space.
     pub(crate) deletions: Answers,
     pub(crate) admissions: Answers,
-    /// Since when the status warns that only copies may be evicted.
+    /// The time at which the status began to warn that only copies may be evicted; `None` while it does not warn.
     pub(crate) warned_at_s: Option<u64>,
-    /// When expired images were last settled.
+    /// When images were last deleted, or dropped from the list of expired images. This limits the rate of expiry
+    /// checks.
     pub(crate) expired_at_s: Option<u64>,
     /// The first pull of each image that waits for space.
     pub(crate) waiting_since_s: HashMap<ImageReference, u64>,
-    /// The size of the largest blob of an image that got no space, and when that was.
+    /// The size of the largest missing blob of an image that was denied space, and the time of that decision.
     rejected_blob: (u64, u64),
 }
 
@@ -59,14 +60,15 @@ impl Memory {
         }
     }
 
-    /// Returns the size of the largest blob of an image that has lately got no space.
+    /// Returns the size of the largest missing blob of an image that was recently denied space; 0 if there is none.
     pub(crate) fn rejected_blob_bytes(&self, now_s: u64) -> u64 {
         let (size_bytes, at_s) = self.rejected_blob;
         if now_s < at_s + REFUSED_FOR_S { size_bytes } else { 0 }
     }
 
-    /// Whether users have been warned for long enough, and no registry has failed so lately that it may soon confirm
-    /// other images.
+    /// Whether only copies may be evicted. The warning must have lasted for its full period. Every unanswered check
+    /// must also have been failing for that long: after a shorter failure, the registry may soon confirm an image that
+    /// can be evicted instead.
     pub(crate) fn may_evict_only_copies(&self, rules: &Rules, now_s: u64) -> bool {
         let is_old = |at_s: u64| at_s + rules.warning_s() <= now_s;
         let mut unanswered = self.deletions.unanswered(now_s);

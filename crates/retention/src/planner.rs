@@ -71,8 +71,8 @@ impl Planner {
         self.survey.open.retain(|open| open != question);
     }
 
-    /// Records the only copies that could be deleted otherwise, and whether images are being evicted or soon will be.
-    /// Returns whether users have to be warned that only copies may be evicted.
+    /// Records the only copies that nothing else keeps, and whether images are being evicted or soon will be. Returns
+    /// whether users have to be warned that only copies may be evicted.
     pub fn note_only_copies(&mut self, images: Vec<ImageReference>, is_filling: bool, now_s: u64) -> bool {
         let is_at_risk = is_filling && !images.is_empty();
         (self.survey.only_copies, self.survey.is_filling) = (images, is_filling);
@@ -123,8 +123,9 @@ impl Planner {
         self.memory.note_rejected_blob(decision.rejected_blob_bytes, now_s);
     }
 
-    /// Counts the questions to paused registries as unanswered, and returns whether there were any. An eviction skips all
-    /// candidates of such a registry at once.
+    /// Records the answer "unknown" for each question to a registry that is paused after repeated failures. Returns
+    /// whether there was such a question. During an eviction, this covers all candidates from that registry at once, so
+    /// that the next plan does not pick them one after another.
     fn skip_paused(&mut self, questions: &[Question], now_s: u64) -> bool {
         let is_paused = |question: &&Question| {
             let answers = self.memory.answers(question.topic);

@@ -2,7 +2,8 @@
 
 /// An image is in use for this long after a pull.
 const IN_USE_S: u64 = 600;
-/// The same with short timers. It is far less than a fifth, because most tests of a full cache wait for it.
+/// Replaces `IN_USE_S` in tests with short timers. Other periods are divided by `SHORT_DIVISOR`, but this one is
+/// shortened much more, because most tests of a full cache wait for it.
 const SHORT_IN_USE_S: u64 = 10;
 const SHORT_DIVISOR: u64 = 5;
 
@@ -20,7 +21,7 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Returns rules that keep only copies.
+    /// Returns rules with these periods, and with `keeps_only_copies` set.
     pub fn new(grace_s: u64, expiry_s: Option<u64>) -> Self {
         Self {
             grace_s,
@@ -45,7 +46,8 @@ impl Rules {
         self.in_use_s
     }
 
-    /// Returns how long a pulled image waits for space. It outlasts the images that were in use when it was pulled.
+    /// Returns how long a pulled image waits for space. That is longer than an image stays in use, so the images that
+    /// were in use at the time of the pull can still be evicted for it.
     pub(crate) fn waiting_s(&self) -> u64 {
         self.in_use_s + self.scaled(IN_USE_S)
     }

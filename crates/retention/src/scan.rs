@@ -13,7 +13,7 @@ use crate::memory::Memory;
 use crate::rules::Rules;
 use crate::space::{Blob, Disk};
 
-/// The occasion of a scan.
+/// Why a scan runs, and the inputs that it needs besides the images.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Purpose {
@@ -31,7 +31,7 @@ pub struct Scan {
     rules: Rules,
     now_s: u64,
     disks: Vec<Disk>,
-    /// The answers that keep images.
+    /// The images whose registry has answered "no" or has not answered. These answers prevent a deletion.
     refusals: HashMap<ImageReference, Answer>,
     failing_hosts: HashSet<SourceHost>,
     expiry: Expiry,
@@ -66,8 +66,8 @@ impl Scan {
         }
     }
 
-    /// Whether the scan needs more of an image than its name, kind and times. The rest is costly to read: whether it is an
-    /// attachment, how much of it is cached, whether its registry has lost it, and its earlier versions.
+    /// Whether the scan needs more of an image than its name, kind and times. The details are costly to read: whether
+    /// it is an attachment, how much of it is cached, whether its registry has lost it, and its earlier versions.
     pub fn needs_details(&self, image: &Image) -> bool {
         self.selection.is_some() || self.expiry.has_expired(image)
     }
@@ -104,7 +104,8 @@ impl Scan {
     }
 }
 
-/// Whether an answer keeps a candidate from being evicted. Not even an only copy goes while its registry is silent.
+/// Whether an answer prevents the eviction of a candidate. "No" protects every candidate except an only copy, for which
+/// that answer is expected. A registry that does not answer protects all of its images.
 pub(crate) fn keeps(rank: Rank, answer: Option<Answer>) -> bool {
     answer == Some(Answer::Unknown) || (answer == Some(Answer::No) && rank != Rank::OnlyCopy)
 }
@@ -145,8 +146,9 @@ impl Inventory {
         self.due.n_kept_longer
     }
 
-    /// Images that were removed up to this time stay for a day. The caller must record the value, because these images
-    /// stop being the majority while somebody corrects the mistake.
+    /// Returns the time up to which removed images have the one-day grace period. The caller must record this value and
+    /// pass it to later scans. They cannot derive it again, because the removed images stop being the majority while
+    /// somebody restores them.
     pub fn delayed_through_s(&self) -> Option<u64> {
         self.due.delayed_through_s
     }

@@ -1,7 +1,7 @@
 //! Runs the planner through seeded years of a cluster and of an office cache, on a simulated clock.
 //!
-//! [`registries`] has what really exists, and [`workload`] what users do. [`cache`] stands in for the cache nodes, and
-//! [`leader`] for their collector. [`checker`] judges the result, and uses no code of the planner.
+//! [`registries`] models what the registries really have, and [`workload`] what users do. [`cache`] stands in for the
+//! cache nodes, and [`leader`] for their collector. [`checker`] judges the result, and uses no code of the planner.
 //!
 //! `KUIK_SEEDS=100..1100` runs other seeds.
 
@@ -26,7 +26,7 @@ const DAY: u64 = 24 * HOUR;
 const N_DAYS: u64 = 365;
 const SEEDS: Range<u64> = 0..4;
 
-/// A fault that the planner's design rules out, and that the checker must find when it is put back.
+/// A bug that the planner's design rules out. A test injects each one, to prove that the checker finds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Defect {
     /// An earlier version that its registry has lost becomes an image of its own.
@@ -41,7 +41,7 @@ enum Defect {
     EvictsTooMuch,
 }
 
-/// One year.
+/// The state of one simulated year.
 struct Year {
     now: u64,
     registries: Registries,
@@ -50,8 +50,8 @@ struct Year {
     checker: Checker,
 }
 
-/// Even seeds are clusters, and odd seeds are office caches. In half of each, somebody removes the only copies every day.
-/// In the other half, the only copies end up taking most of the space.
+/// Even seeds are clusters, and odd seeds are office caches. In half of each, somebody removes the only copies every
+/// day. In the other half, the only copies end up taking most of the space.
 fn run(seed: u64, defect: Option<Defect>) -> Result<Figures, String> {
     let (mut workload, is_cluster) = (Workload::new(seed), seed.is_multiple_of(2));
     let mut year = Year {
@@ -83,7 +83,8 @@ fn run(seed: u64, defect: Option<Defect>) -> Result<Figures, String> {
 }
 
 impl Year {
-    /// While an image waits for space, the nodes keep asking.
+    /// Advances the clock to `at`. While an image waits for space, the collector runs every two minutes, as the nodes
+    /// would keep asking for space.
     fn wait_until(&mut self, at: u64) -> Result<(), String> {
         while self.now + 2 * MINUTE < at && self.cache.has_recent_miss(self.now) {
             self.now += 2 * MINUTE;

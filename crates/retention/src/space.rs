@@ -8,11 +8,13 @@ use oci::Digest;
 pub struct Disk {
     /// Space that blobs may still take.
     pub free_bytes: u64,
-    /// Space that must be reclaimed before blobs may take any.
+    /// How far the disk is over its limit. This much must be reclaimed before any new blob fits.
     pub overdrawn_bytes: u64,
-    /// The free space that the node wants to have, so that a new layer is stored while it is pulled.
+    /// The free space that the node wants to keep, so that it can store a new layer during the pull, without waiting
+    /// for an eviction.
     pub reserve_bytes: u64,
-    /// The most that is reclaimed unless an image waits for the space. Other programs' files must not empty the cache.
+    /// Maximum space to reclaim, unless an image that waits for space needs more. This limit keeps the cache from being
+    /// emptied when other programs' files fill the disk.
     pub spare_bytes: u64,
     /// The size of a blob that the node could not store, such as a replica; 0 if there is none.
     pub refused_bytes: u64,
@@ -28,7 +30,7 @@ pub struct Blob {
     pub size_bytes: u64,
     /// Whether it needs space, or could give space back.
     pub state: BlobState,
-    /// The positions of the disks on which it has or needs a replica.
+    /// The disks on which it has or needs a replica, as positions in the list of disks.
     pub disks: Vec<usize>,
 }
 
@@ -67,8 +69,8 @@ impl Blob {
     }
 }
 
-/// Returns the space that each disk lacks for the absent `blobs`. An image is admitted once that is 0 everywhere: for a
-/// pull after evictions, and for a load at once.
+/// Returns the space that each disk lacks for the absent `blobs`. An image fits if the result is 0 for every disk. For
+/// a pulled image, evictions may make up the shortage. A load must fit without evictions.
 pub fn shortage<'a>(disks: &[Disk], blobs: impl IntoIterator<Item = &'a Blob>) -> Vec<u64> {
     let absent = blobs.into_iter().filter(|blob| blob.state == BlobState::Absent);
     let needed = sizes(disks.len(), absent).into_iter().zip(disks);
@@ -90,7 +92,7 @@ pub(crate) fn covers(available: &[u64], needed: &[u64]) -> bool {
     available.iter().zip(needed).all(|(one, other)| one >= other)
 }
 
-/// Combines the numbers of each disk.
+/// Combines two lists of sizes, disk by disk.
 pub(crate) fn each(one: &[u64], other: &[u64], combine: fn(u64, u64) -> u64) -> Sizes {
     one.iter()
         .zip(other)

@@ -1,7 +1,8 @@
-//! Finds only copies early, so that a warning precedes their eviction.
+//! Finds only copies (images that their registry has lost or denies) early, so that users are warned before one is
+//! evicted.
 //!
-//! While the disks fill up, the next candidates for eviction are checked slowly. Only copies are checked again too, since
-//! their registries may have them back.
+//! While the disks fill up, the next candidates for eviction are checked slowly. Known only copies are checked again
+//! too, since their registries may provide them again.
 
 use oci::ImageReference;
 
@@ -15,7 +16,8 @@ const BATCH: usize = 16;
 const INTERVAL_S: u64 = 60;
 /// The pause between two checks of an image that is not about to be deleted.
 const RECHECK_S: u64 = 6 * 3600;
-/// The same for an only copy in a cache that fills up. Its registry may have refused it only for a while.
+/// The pause between two checks of an only copy while the cache fills up. It is shorter, because the image is at risk
+/// and its registry may have denied it only for a while.
 const RECHECK_AT_RISK_S: u64 = 300;
 
 #[derive(Debug, Default)]

@@ -1,4 +1,5 @@
-//! Candidates in the order of eviction, and the space that they free. A shared blob counts for the last one that has it.
+//! Candidates in the order of eviction, and the space that they free. A shared blob is freed only with the last
+//! candidate that has it.
 
 use crate::image::{Kind, Rank};
 use crate::lineup::{Candidate, Lineup};
@@ -7,7 +8,7 @@ use crate::space::{Sizes, covers, each};
 pub(super) struct Queue<'a> {
     lineup: &'a Lineup,
     candidates: Vec<&'a Candidate>,
-    /// What no candidate frees, what the first one frees, what the first two free, and so on.
+    /// `freed[n]` is the space that evicting the first `n` candidates frees on each disk.
     freed: Vec<Sizes>,
 }
 
@@ -44,11 +45,12 @@ impl<'a> Queue<'a> {
         &self.freed[n_candidates]
     }
 
-    /// Returns the first candidates that free `needed`, or as much as `n_allowed` candidates can. Spares a candidate if
-    /// the later ones free enough without it.
+    /// Returns the candidates to evict, from the front of the queue, to free `needed` or as much of it as the first
+    /// `n_allowed` candidates can. A candidate is spared if the others free enough without it.
     pub(super) fn fewest(&self, n_allowed: usize, needed: &[u64]) -> Vec<&'a Candidate> {
         if self.lineup.has_more && n_allowed == self.len() && !covers(self.freed_by(n_allowed), needed) {
-            // Spared images would fill the lineup of every later scan, and hide the images that free space.
+            // The scan has left out further candidates, and these do not free enough. Evict all of them: spared images
+            // would fill the limited lineup of every later scan, and hide the images that do free space.
             return self.candidates.clone();
         }
         let needed = each(needed, self.freed_by(n_allowed), u64::min);
@@ -63,7 +65,8 @@ impl<'a> Queue<'a> {
         for candidate in first.iter().rev() {
             let own = candidate.blobs.iter().copied().filter(|blob| n_holders[*blob] == 0);
             let without = each(&freed, &self.lineup.sizes(own), u64::saturating_sub);
-            // A useless image would go on to take space. No replaceable image outlasts one that may be gone for good.
+            // Two kinds of candidates are never spared. A useless image would only keep taking space. And a replaceable
+            // image must not stay while an only copy or a previous version, which may be gone for good, is evicted.
             let must_go = candidate.rank == Rank::Useless || (has_loss && candidate.rank <= Rank::Replaceable);
             if must_go || !covers(&without, &needed) {
                 has_loss |= candidate.rank == Rank::OnlyCopy || candidate.image.kind == Kind::PreviousVersion;

@@ -12,8 +12,8 @@ use super::registries::{AtSource, Build, Layer, Name, Registries};
 const TEN_MINUTES: u64 = 10 * MINUTE;
 /// A registry's answer may be this old.
 const ANSWER_AGE: u64 = 2 * MINUTE;
-/// The downloads are compared after each period of so many days. In all, they are never more than those of direct pulls. A layer
-/// that needs an eviction is downloaded twice, so a single period may cost a tenth more.
+/// The cache's downloads are compared with those of direct pulls after each period of this many days. The total must
+/// never be higher. A single period may be a tenth higher, because a layer that needs an eviction is downloaded twice.
 const N_DAYS_COMPARED: u64 = 28;
 
 /// Something that the cache has deleted.
@@ -31,7 +31,7 @@ pub(super) struct Deletion {
 struct History {
     pulled_at: Option<u64>,
     wanted_until: u64,
-    /// When the tag left its newest deleted version.
+    /// When the newest deleted version of the tag was replaced.
     moved_at: Option<u64>,
     is_removed: bool,
     /// Whether its registry has ever lacked it, so that the cache may still take it for an only copy.
@@ -158,7 +158,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Looks at the registries again, and gives the plain cache the space that only copies and pins leave.
+    /// Notes which images their registries have lost, and resizes the plain cache to the space that only copies and
+    /// wanted images leave.
     pub(super) fn observe(&mut self, cache: &Cache, registries: &Registries) {
         let mut protected = BTreeSet::<Layer>::new();
         for (name, record) in &cache.records {

@@ -48,7 +48,7 @@ impl Leader {
         } else {
             short
         };
-        // A large cache is not scanned every minute either.
+        // Scan only every three hours unless there is a reason, as a large cache is not scanned every minute either.
         if short.is_empty() && !is_gc && now < self.scanned_at + 3 * HOUR {
             return Ok(());
         }

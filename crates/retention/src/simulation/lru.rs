@@ -1,4 +1,4 @@
-//! The peer for the hit rate: a plain cache of layers that drops the least recently used one.
+//! The baseline for the hit rate: a plain cache of layers that drops the least recently used one.
 
 use lru::LruCache;
 
@@ -8,7 +8,7 @@ pub(super) struct PlainCache {
     layers: LruCache<Layer, ()>,
     used: u64,
     capacity: u64,
-    /// The layers of only copies and pins, which it has without giving them space.
+    /// The layers of only copies and wanted images. They always hit, and their size is deducted from the capacity.
     protected: Vec<Layer>,
 }
 

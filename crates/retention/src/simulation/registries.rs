@@ -13,7 +13,8 @@ use super::{DAY, HOUR, MINUTE, N_DAYS};
 pub(super) enum Name {
     /// A tag that moves every hour. Its registry deletes each replaced build.
     Service(u64),
-    /// A public tag that moves every month, and keeps no replaced build. Some builds lose a layer, and some repositories are deleted.
+    /// A public tag that moves every month, and keeps no replaced build. Some builds lose a layer, and some
+    /// repositories are deleted.
     Public(u64),
     /// A build of CI with a tag of its own, by its hour. Its registry deletes it after a while.
     Build(u64),
@@ -162,7 +163,7 @@ impl Registries {
         let (family, id, number, sizes) = match name {
             Name::Service(id) => (1, id, self.now / HOUR, 5..20),
             Name::Digest(id, hour) => (1, id, hour, 5..20),
-            // A model is larger than the reserve.
+            // These images stand for machine learning models, whose layer is larger than the reserve.
             Name::Public(id) if id % 16 == 15 => (2, id, self.now / (30 * DAY), 300..700),
             Name::Public(id) => (2, id, self.now / (30 * DAY), 10..120),
             Name::Build(hour) => (3, 0, hour, 10..60),

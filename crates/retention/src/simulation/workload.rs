@@ -47,8 +47,8 @@ impl Workload {
         actions
     }
 
-    /// A rollout or a job of CI pulls a few images together. Few repeat that at once, so that the hit rate depends on
-    /// what the cache keeps.
+    /// Adds a rollout or a CI job, which pulls a few images together. Only few jobs repeat their pulls soon afterwards,
+    /// so that the hit rate depends on what the cache keeps.
     fn job(&mut self, at: u64, is_cluster: bool, actions: &mut Vec<(u64, Action)>) {
         let names: Vec<Name> = (0..self.0.usize(1..4)).map(|_| self.name(at)).collect();
         let pause = self.0.u64(MINUTE..15 * MINUTE);
