@@ -1,5 +1,5 @@
-//! Reads OCI layouts, Docker's archives and skopeo's directories. An archive is foreign input: nothing is extracted, and each
-//! list and document has a limit.
+//! Reads OCI layouts, Docker's archives and skopeo's directories. An archive is untrusted input, so its files are never
+//! extracted, and every list and document has a size limit.
 
 mod docker;
 mod files;
@@ -28,13 +28,16 @@ pub(crate) use self::docker::DockerImage;
 pub(crate) const MARKER: &str = "oci-layout";
 pub(crate) const INDEX: &str = "index.json";
 pub(crate) const DOCKER_INDEX: &str = "manifest.json";
-/// The annotations with an image's name. containerd's comes first, since it puts only the tag into the other.
+/// The annotations that may hold an image's name, in order of preference. containerd's own annotation comes first,
+/// because containerd puts only the tag into the OCI annotation.
 pub(crate) const NAMES: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
-/// The name of an attachment of the image before it. Runtimes would try to unpack a signature with one of the [`NAMES`].
+/// The annotation that names an attachment, such as a signature. The attachment belongs to the preceding image in the
+/// index. If it had one of the [`NAMES`] instead, runtimes would try to unpack it as an image.
 pub(crate) const ATTACHMENT: &str = "io.enix.kuik.attachment";
 /// Enough for 40,000 images.
 pub(crate) const INDEX_BYTES_MAX: usize = 16 << 20;
-/// The manifests of all images stay in memory, and an index can name a large one many times.
+/// Maximum total size of the manifests that are read from one archive. They all stay in memory, and an index can name a
+/// large manifest many times.
 const MANIFEST_BYTES_MAX: usize = 256 << 20;
 
 pub struct Archive {
@@ -51,7 +54,7 @@ pub struct Archive {
 #[derive(Clone, Debug)]
 pub struct Listed {
     pub name: Option<ImageReference>,
-    /// An error if the manifest for an image of Docker's cannot be made.
+    /// An error if the image is from a Docker archive, and no manifest could be built for it.
     pub digest: Result<Digest>,
     /// Whether the archive lacks the original manifest, so that the digest differs from that in any registry.
     pub has_new_digest: bool,
@@ -70,7 +73,7 @@ impl Archive {
         Self::of(Files::of_tar(spool::seekable(File::open(path)?)?)?)
     }
 
-    /// Reads a tar, which may have gzip, into a temporary file. Blocks.
+    /// Opens a tar stream, plain or compressed with gzip, by copying it to a temporary file. Blocks.
     ///
     /// # Errors
     /// As [`Archive::open`].
@@ -90,7 +93,8 @@ impl Archive {
             let index: ImageIndex =
                 serde_json::from_slice(&index).map_err(|error| TransferError::new(error).of(INDEX))?;
             archive.listed = list(index.manifests);
-            // Only Docker's classic image store writes this file, and it makes the manifests anew.
+            // Only Docker's classic image store writes this file. That store generates new manifests when it saves an
+            // image, so the digests differ from those in the registry.
             let is_classic = archive.files.open("repositories")?.is_some();
             archive
                 .listed
@@ -140,7 +144,8 @@ impl Archive {
         Ok(image)
     }
 
-    /// In a truncated archive, a missing file is an error: it must not pass for a platform that was left out.
+    /// Finds the file of a blob or manifest. In a truncated or damaged archive, a missing file is an error rather than
+    /// `None`, so that it is not mistaken for a platform that was left out on purpose.
     fn find(&self, digest: &Digest) -> Result<Option<Section>> {
         let encoded = digest.encoded();
         let usual = [
@@ -228,7 +233,7 @@ fn list(entries: Vec<Descriptor>) -> Vec<Listed> {
             listed.push(Listed::new(name, Ok(entry.digest)));
         }
     }
-    // containerd also lists each image under its id.
+    // containerd lists each image a second time, under its id. Drop unnamed entries that repeat a named image.
     let named: BTreeSet<Digest> = seen
         .into_iter()
         .filter_map(|(name, digest)| name.and(Some(digest)))
@@ -237,7 +242,7 @@ fn list(entries: Vec<Descriptor>) -> Vec<Listed> {
     listed
 }
 
-/// A bare tag or an image id would pass for an image of Docker Hub.
+/// Parses an image's name. Rejects a bare tag and an image id, which would both parse as images of Docker Hub.
 fn full_name(text: &str) -> Option<ImageReference> {
     let is_name = text.contains(['/', ':']) && !text.starts_with("sha256:");
     is_name.then(|| text.parse().ok())?

@@ -23,18 +23,21 @@ pub use self::load::{LoadOptions, Loaded};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Cache {
-    /// By ordinal.
+    /// The ordinal and the client of each cache node.
     nodes: Vec<(u32, TransferClient<Channel>)>,
-    /// The position of the node that gets all requests except blobs to store.
+    /// The position in `nodes` of the node that gets all requests, except for uploads of blobs, which go to their
+    /// owners.
     current: AtomicUsize,
-    /// Whether a blob has failed to reach its owner. The current node then gets all blobs.
+    /// Whether an upload has failed with a temporary error. All further blobs then go to the current node instead of
+    /// their owners.
     avoids_owners: AtomicBool,
     /// Whether the last page of tags was marked as stale.
     is_list_stale: AtomicBool,
 }
 
 impl Cache {
-    /// Takes a channel to each cache node, and at least one. The channels must notice a dead connection.
+    /// Creates a client from the ordinal and the channel of each cache node. There must be at least one node, and the
+    /// channels must detect a dead connection.
     pub fn new(nodes: impl IntoIterator<Item = (u32, Channel)>) -> Self {
         let client =
             |channel| TransferClient::new(channel).max_decoding_message_size(proto::TRANSFER_MESSAGE_BYTES_MAX);
@@ -144,7 +147,7 @@ fn content(reference: String, offset: u64) -> Request<ContentRequest> {
     request
 }
 
-/// A broken connection has any of these codes.
+/// Whether another attempt may succeed. A broken connection can surface as any of these codes.
 fn is_temporary(status: &Status) -> bool {
     matches!(
         status.code(),

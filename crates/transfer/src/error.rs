@@ -7,7 +7,7 @@ use std::time::Duration;
 use daemon::backoff::Backoff;
 use daemon::runtime::one_line;
 
-/// Together the pauses outlast an election.
+/// With the backoff below, the retries together last longer than a leader election.
 const RETRIES_MAX: u32 = 3;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(4));
 
@@ -21,16 +21,16 @@ pub struct TransferError {
 }
 
 impl TransferError {
-    /// Returns an error that another attempt would repeat.
+    /// Returns a permanent error: the step is not retried.
     pub fn new(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self {
-            // The text may quote an archive, and goes to a terminal.
+            // The text may quote an untrusted archive and is printed to a terminal, so remove control characters.
             text: one_line(&*error.into()).replace(char::is_control, " "),
             is_temporary: false,
         }
     }
 
-    /// Returns an error after which the step is repeated.
+    /// Returns a temporary error: the step is retried.
     pub fn temporary(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         let is_temporary = true;
         Self {
@@ -39,7 +39,7 @@ impl TransferError {
         }
     }
 
-    /// Whether the cause is a server or a connection, and not the image.
+    /// Whether another attempt may succeed, as after the failure of a server or a connection.
     pub fn is_temporary(&self) -> bool {
         self.is_temporary
     }

@@ -8,7 +8,7 @@ use oci::{Digest, ImageReference, Platform, RawManifest};
 
 #[derive(Clone, Debug)]
 pub struct Image {
-    /// With a tag or a digest, but not both.
+    /// The name, with either a tag or a digest.
     pub name: ImageReference,
     /// The root first, and each index before its children.
     pub(crate) manifests: Vec<RawManifest>,
@@ -18,7 +18,7 @@ pub struct Image {
     pub platforms: Vec<(Platform, Digest)>,
     /// Signatures and other referrers, each after its subject.
     pub attachments: Vec<Image>,
-    /// Why parts that the source should have are left out.
+    /// A message for each part that was left out because the source has lost it or cannot read it.
     pub losses: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ impl Image {
 }
 
 impl PlatformChoice {
-    /// Variants are compared only if both have one.
+    /// Whether `platform` is the chosen one. Variants are compared only if both have one.
     pub(crate) fn matches(&self, platform: &Platform) -> bool {
         let variants = self.0.variant.as_ref().zip(platform.variant.as_ref());
         self.0.os == platform.os

@@ -1,7 +1,7 @@
 //! Copies images between registries, archives and the cache, without changing a digest (ADR 48).
 //!
-//! [`resolve()`] reads the manifests of an image from any [`Source`]. An [`ArchiveWriter`] or the [`Cache`] then takes the blobs
-//! that it lacks. Both verify every blob, so no source has to be trusted.
+//! [`resolve()`] reads the manifests of an image from any [`Source`]. An [`ArchiveWriter`] or the [`Cache`] then copies
+//! the blobs that it lacks. Both verify every blob, so no source has to be trusted.
 
 mod archive;
 mod cache;

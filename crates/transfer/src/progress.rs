@@ -7,7 +7,7 @@ use oci::Digest;
 
 use crate::image::Image;
 
-/// Clones share the counts.
+/// The progress of a transfer. Clones share the counts.
 #[derive(Clone, Default)]
 pub struct Progress(Arc<Mutex<Counts>>);
 
@@ -18,7 +18,7 @@ struct Counts {
 }
 
 impl Progress {
-    /// Expects each blob of the images once.
+    /// Creates the progress for these images and their attachments. A blob that they share counts once.
     pub fn of<'a>(images: impl IntoIterator<Item = &'a Image>) -> Self {
         let blobs = images
             .into_iter()
@@ -29,7 +29,7 @@ impl Progress {
         progress
     }
 
-    /// Returns the bytes that were copied, and the most that are left.
+    /// Returns the number of bytes that were copied, and an upper bound of the bytes that are left.
     pub fn copied_and_left(&self) -> (u64, u64) {
         let counts = self.lock();
         (

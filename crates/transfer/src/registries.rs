@@ -14,7 +14,8 @@ const PAGES_MAX: usize = 100;
 
 pub struct Registries {
     pub client: RegistryClient,
-    /// A registry that serves `<host-port>/<name>`, like that of kube-image-keeper v1.
+    /// If set, all images are read from this registry, which serves them as `<host-port>/<name>`. The registry of
+    /// kube-image-keeper v1 does that.
     pub only: Option<SourceHost>,
 }
 
@@ -46,7 +47,7 @@ impl Source for Registries {
         let is_signature = reference.tag().and_then(Lookup::subject_of).is_some();
         match self.client.get_manifest(&self.remote(repository)?, reference).await {
             Err(UpstreamError::NotFound { .. }) => Ok(None),
-            // Some registries deny access to what does not exist.
+            // Some registries answer "denied" instead of "not found" for a signature that does not exist.
             Err(UpstreamError::Denied { .. }) if is_signature => Ok(None),
             manifest => Ok(Some(manifest?)),
         }
@@ -88,7 +89,7 @@ impl Source for Registries {
     }
 }
 
-/// The client has already repeated the request.
+/// These errors are permanent, because the registry client has already retried the request.
 impl From<UpstreamError> for TransferError {
     fn from(error: UpstreamError) -> Self {
         Self::new(error.explanation())

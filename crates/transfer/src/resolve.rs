@@ -1,4 +1,5 @@
-//! Finds the manifests and blobs of an image, and its signatures. An index stays as it is if platforms are left out.
+//! Finds the manifests, blobs and signatures of an image. An index is never rewritten, even if some of its platforms
+//! are left out, so its digest stays the same.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,7 +20,7 @@ const MANIFESTS_MAX: usize = 512;
 const MANIFEST_BYTES_MAX: usize = 8 << 20;
 const NESTING_MAX: usize = 4;
 const ATTACHMENTS_MAX: usize = 1000;
-/// The annotation in which an attestation of BuildKit names its image.
+/// The annotation with which BuildKit links an attestation to the manifest that it describes.
 const ATTESTED: &str = "vnd.docker.reference.digest";
 
 /// Reads an image for the chosen `platforms`, or else for all platforms that the source has.
@@ -46,14 +47,14 @@ pub async fn resolve(source: &dyn Source, name: &ImageReference, platforms: &[Pl
     }
 }
 
-/// Returns none for an artifact.
+/// Returns the platforms of an image. The list is empty for an artifact, which has no platform.
 pub(crate) async fn platforms_of(source: &dyn Source, image: &Image) -> Vec<Platform> {
     let listed = image.platforms.iter().map(|(platform, _)| platform.clone());
     let all = listed.chain(configured_platform(source, image).await);
     all.filter(|platform| !platform.os.is_empty()).collect()
 }
 
-/// An image without an index names its platform in its configuration.
+/// Returns the platform of an image without an index, which is named in the image's configuration blob.
 async fn configured_platform(source: &dyn Source, image: &Image) -> Option<Platform> {
     let Manifest::Image(manifest) = image.manifests[0].parse().ok()? else {
         return None;
@@ -71,7 +72,8 @@ async fn configured_platform(source: &dyn Source, image: &Image) -> Option<Platf
     serde_json::from_slice(&config).ok()
 }
 
-/// Adds the referrers and cosign's tags of an image and of its platforms, and theirs in turn.
+/// Adds the attachments of an image and of its platforms: their referrers and cosign's tags. Attachments of attachments
+/// are added too.
 ///
 /// # Errors
 /// If the source cannot say whether there are any.
@@ -131,7 +133,8 @@ async fn find(source: &dyn Source, name: ImageReference, platforms: &[PlatformCh
         return Ok(None);
     };
     let has_content = walk.add(root, 0).await?;
-    // A platform that was left out has only the layers that it shares with other platforms.
+    // If a platform was left out on purpose, the source has only those of its layers that other platforms share. So an
+    // incomplete platform with a layer of its own means that the source is damaged.
     if let Some((_, missing)) = walk
         .stray_layers
         .iter()
@@ -159,7 +162,7 @@ struct Walk<'a> {
     source: &'a dyn Source,
     platforms: &'a [PlatformChoice],
     image: Image,
-    /// The layers of incomplete platforms, each with a blob that its platform lacks.
+    /// The layers that the source has of incomplete platforms, each paired with a blob that the same platform lacks.
     stray_layers: Vec<(Digest, Digest)>,
     n_manifests: usize,
     n_bytes: usize,
@@ -189,7 +192,8 @@ impl Walk<'_> {
         self.image.manifests.iter().any(|raw| raw.digest().as_str() == digest)
     }
 
-    /// Returns `false` if the source has left out the content of this manifest.
+    /// Adds a manifest, its blobs and its chosen children to the image. Returns `false`, without adding the manifest,
+    /// if the source lacks one of its blobs or all of its chosen children.
     async fn add(&mut self, raw: RawManifest, depth: usize) -> Result<bool> {
         if raw.signed_payload().is_some() || depth > NESTING_MAX {
             return fail("it has Docker's schema 1, or indexes that are nested too deeply");

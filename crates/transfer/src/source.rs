@@ -11,21 +11,24 @@ use crate::error::{Result, TransferError};
 
 pub type BlobStream = BoxStream<'static, Result<Bytes>>;
 
-/// Which parts of a multi-platform image a source usually lacks.
+/// Which parts of a multi-platform image a source may lack in normal operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gaps {
-    /// A missing platform is lost.
+    /// The source should have every platform, as a registry does. A missing platform is reported as lost.
     None,
-    /// Half a platform is damage.
+    /// The source may leave out whole platforms, as an archive does. A platform that has some of its own layers but
+    /// lacks another blob means that the source is damaged.
     WholePlatforms,
-    /// It has what was pulled, and the state of one platform says nothing about the other platforms.
+    /// The source has only what was pulled, as the cache or a Kubernetes node does. An incomplete platform is skipped,
+    /// and does not affect the other platforms.
     Any,
 }
 
-/// Registries, the cache, an archive, or the content stores of Kubernetes nodes. Each has its own timeouts.
+/// A place to read images from: registries, the cache, an archive, or the content stores of Kubernetes nodes. Each
+/// implementation applies its own timeouts.
 #[async_trait]
 pub trait Source: Send + Sync {
-    /// Returns what completes the sentence "it is not in ...".
+    /// Returns the name of the source for messages such as "it is not in NAME", for example "the archive".
     fn name(&self, repository: &Repository) -> String;
 
     fn gaps(&self) -> Gaps {
@@ -38,7 +41,8 @@ pub trait Source: Send + Sync {
     /// Returns the unverified bytes of a blob from `offset` on.
     async fn blob(&self, repository: &Repository, digest: &Digest, offset: u64) -> Result<BlobStream>;
 
-    /// Returns `false` if a blob is known to be missing. Runtimes keep the manifests of other platforms without layers.
+    /// Returns `false` if a blob is known to be missing. A manifest does not imply that its blobs are there: container
+    /// runtimes keep the manifests of other platforms, but not their layers.
     async fn may_have_blob(&self, _digest: &Digest) -> Result<bool> {
         Ok(true)
     }
@@ -47,7 +51,7 @@ pub trait Source: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns some tags that follow `last`, or none at the end.
+    /// Returns the next page of tags after `last`. The page is empty at the end of the list.
     async fn tags_after(&self, _repository: &Repository, _last: Option<&Tag>) -> Result<Vec<Tag>> {
         Ok(Vec::new())
     }

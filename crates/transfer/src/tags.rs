@@ -11,7 +11,7 @@ use crate::source::Source;
 
 /// Limit of listed tags; the largest public repositories have about 100,000.
 const LISTED_MAX: usize = 500_000;
-/// A pattern that matches more tags is taken for a mistake, unless a number is given.
+/// A pattern that matches more tags than this is rejected as a likely mistake, unless `highest` is set.
 const CHOSEN_MAX: usize = 100;
 
 #[derive(Clone, Debug)]
@@ -39,8 +39,8 @@ pub async fn list_tags(source: &dyn Source, repository: &Repository) -> Result<B
 }
 
 impl TagChoice {
-    /// Returns the chosen tags, the highest version first. With a number, `*` stands only for numbers and dots, so `1.*`
-    /// takes neither `1.9-rc1` nor `1.8-alpine`.
+    /// Returns the chosen tags, the highest version first. If `highest` is set, `*` matches only digits and dots, so
+    /// `1.*` selects neither `1.9-rc1` nor `1.8-alpine`.
     ///
     /// # Errors
     /// If no tag matches, or too many.

@@ -1,7 +1,7 @@
 //! Writes an OCI layout, as a directory or as a tar.
 //!
-//! The blobs of a tar are collected in the directory `NAME.partial` first. So they can arrive in parallel, a repeated command
-//! continues with them, and the final name only ever has a complete archive.
+//! The blobs of a tar are first collected in the directory `NAME.partial`. That way they can be downloaded in parallel,
+//! a repeated command can reuse them, and the file `NAME` is never an incomplete archive.
 
 mod blobs;
 mod documents;
@@ -20,21 +20,21 @@ use crate::image::Image;
 use crate::progress::Progress;
 use crate::source::Source;
 
-/// As many as skopeo copies.
+/// Number of concurrent downloads, the same as in skopeo.
 const BLOBS_AT_ONCE: usize = 6;
 const BUFFER_BYTES: usize = 1 << 20;
-/// The file that is being written. A killed command leaves it behind.
+/// The name prefix of the temporary file that is being written. A killed command leaves that file behind.
 const UNFINISHED: &str = ".unfinished";
 const MARKER_CONTENT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
 pub struct ArchiveWriter {
     directory: PathBuf,
-    /// `None` if the directory is the archive.
+    /// The path of the tar file; `None` if the directory itself is the archive.
     tar: Option<PathBuf>,
     /// The archive that is being replaced. Its blobs are not fetched again.
     previous: Option<Archive>,
     may_overwrite: bool,
-    /// Locked, to keep a second command out.
+    /// The open `oci-layout` file. Its lock keeps a second command from writing to the same directory.
     marker: File,
 }
 
@@ -67,8 +67,9 @@ impl ArchiveWriter {
         })
     }
 
-    /// Refuses to drop any part of the previous archive, which may have the only copy of an image. Even permission to
-    /// overwrite does not cover the `failed` images.
+    /// Checks that the new archive has everything that the previous archive has, which may be the last copy of an
+    /// image. Permission to overwrite waives the check, except for the `failed` images, which the command could not
+    /// fetch.
     ///
     /// # Errors
     /// Names an image that would be lost.
@@ -121,7 +122,8 @@ impl ArchiveWriter {
         images.iter().map(result).collect()
     }
 
-    /// One repository may have lost a blob that another still has.
+    /// Fetches a blob from the previous archive, or else from the source. Tries each of the `repositories` in turn,
+    /// because one repository may have lost a blob that another still has.
     async fn fetch_blob(
         &self,
         source: &dyn Source,
@@ -150,8 +152,8 @@ impl ArchiveWriter {
         result
     }
 
-    /// Completes the archive with images whose blobs are fetched. Unless the work `is_done`, the blobs of other images stay
-    /// for the next command. Blocks.
+    /// Completes the archive with `images`, whose blobs must have been fetched. If `is_done` is false, the directory
+    /// `NAME.partial` stays, so that the next command can reuse the blobs of the remaining images. Blocks.
     ///
     /// # Errors
     /// If it cannot be written. The previous archive is then unchanged.
@@ -182,7 +184,7 @@ impl ArchiveWriter {
             for path in blobs {
                 let file = self.directory.join(&path);
                 append(&mut builder, &path, file.metadata()?.len(), File::open(&file)?)?;
-                // Otherwise the disk would need space for the archive twice.
+                // Delete each blob once it is in the tar, or the disk would need twice the space of the archive.
                 fs::remove_file(file)?;
             }
             builder.into_inner()?.flush()
@@ -194,7 +196,8 @@ impl ArchiveWriter {
         Ok(())
     }
 
-    /// Writes a file that only its owner can read, and gives it its name once it is on the disk.
+    /// Writes a file atomically: writes a temporary file that only its owner can read, syncs it, and renames it to
+    /// `path`.
     fn replace(&self, path: &Path, write: impl FnOnce(&File) -> io::Result<()>) -> Result<()> {
         let file = tempfile::Builder::new()
             .prefix(UNFINISHED)
@@ -209,7 +212,7 @@ impl ArchiveWriter {
 }
 
 impl Drop for ArchiveWriter {
-    /// A command that has fetched nothing leaves nothing to continue with.
+    /// Removes the directory `NAME.partial` if no blob was fetched, since a later command would have nothing to reuse.
     fn drop(&mut self) {
         if self.tar.is_some() && !self.directory.join("blobs").exists() {
             fs::remove_dir_all(&self.directory).ok();
@@ -228,11 +231,12 @@ fn claim(directory: &Path) -> Result<File> {
         ));
     }
     let mut marker = File::options().read(true).append(true).create(true).open(path)?;
-    // Some network file systems have no locks.
+    // Ignore other errors, because some network file systems do not support locks.
     if matches!(marker.try_lock(), Err(fs::TryLockError::WouldBlock)) {
         return fail("another command is writing it");
     }
-    // Without locks, this makes a running command fail. That command cannot publish our file, whose name is random.
+    // Delete the temporary files of earlier commands. On a file system without locks, such a command may still be
+    // running, and then fails. It cannot rename our temporary file by mistake, because the names are random.
     for entry in fs::read_dir(directory)?.flatten() {
         if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
             fs::remove_file(entry.path()).ok();
@@ -244,7 +248,7 @@ fn claim(directory: &Path) -> Result<File> {
     Ok(marker)
 }
 
-/// Only the owner may enter the new directories, since images may be private.
+/// Creates a directory and its parents. Only the owner may enter them, since images may be private.
 fn create_directories(path: &Path) -> io::Result<()> {
     let mut builder = DirBuilder::new();
     #[cfg(unix)]

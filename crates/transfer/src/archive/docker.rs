@@ -1,5 +1,5 @@
-//! The formats with a `manifest.json`. In skopeo's directories it is the image's manifest. In Docker's archives it lists only
-//! files, so a manifest has to be made.
+//! Reads the two formats that have a `manifest.json`. In skopeo's directories, that file is the image's manifest. In
+//! Docker's archives, it only lists files, so a manifest has to be built from them.
 
 use bytes::Bytes;
 use oci::{Digest, MANIFEST_SIZE_BYTES_MAX, MediaType};
@@ -12,7 +12,7 @@ use super::{Archive, Listed, full_name};
 use crate::error::{Result, TransferError, fail};
 use crate::source::manifest_of;
 
-/// Each entry costs the hash of a configuration, and a manifest in memory.
+/// Limits of one archive. For each image, a configuration is hashed and a manifest is kept in memory.
 const IMAGES_MAX: usize = 10_000;
 const LAYERS_MAX: usize = 250_000;
 
@@ -69,7 +69,8 @@ impl Archive {
         Ok(digest)
     }
 
-    /// The same image must always get the same bytes, or a second load would move its tag.
+    /// Builds a manifest for an image, and returns its digest. The same image must always yield the same bytes, or
+    /// loading the archive again would move the tag.
     fn make_manifest(&mut self, image: &DockerImage) -> Result<Digest> {
         let of_config = |error: TransferError| error.of(&image.config);
         let bytes = self
@@ -98,7 +99,8 @@ impl Archive {
         self.add_manifest(manifest.to_string().into())
     }
 
-    /// The digest comes from the archive's own records and not from the layer's bytes, so that damage shows.
+    /// Registers a layer, and returns its descriptor. The digest comes from the file's name or the image's
+    /// configuration. It is not computed from the layer's bytes, because a damaged layer would then pass verification.
     fn add_layer(&mut self, path: &str, diff_id: Digest) -> Result<Value> {
         let mut section = self.section(path)?;
         let (size_bytes, first) = (section.size_bytes(), section.next(4)?);

@@ -16,7 +16,7 @@ use crate::source::BlobStream;
 const PIECE_BYTES: u64 = 512 << 10;
 
 pub(super) enum Files {
-    /// With its canonical path.
+    /// A directory, with its canonical path.
     Directory(PathBuf),
     Tar(Arc<Mutex<File>>, TarIndex),
 }
@@ -86,7 +86,7 @@ impl Section {
         Ok(self.next(u64::MAX)?)
     }
 
-    /// Returns no bytes at the end. Blocks.
+    /// Reads the next bytes, at most `bytes_max`. The result is empty at the end of the section. Blocks.
     pub(super) fn next(&mut self, bytes_max: u64) -> io::Result<Bytes> {
         let mut bytes = vec![0; self.size_bytes().min(bytes_max) as usize];
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);

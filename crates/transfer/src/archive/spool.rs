@@ -9,7 +9,7 @@ use crate::error::{Result, TransferError, fail};
 
 pub(super) const GZIP: &[u8] = b"\x1f\x8b";
 pub(super) const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
-/// The first bytes of other formats, and the way out.
+/// The magic numbers of unsupported formats, each with an error message that says what to do.
 const OTHERS: [(&[u8], &str); 5] = [
     (ZSTD, "it is compressed with zstd: run zstd -dc FILE | kuik load -"),
     (b"\xfd7zXZ", "it is compressed with xz: run xz -dc FILE | kuik load -"),
@@ -22,7 +22,7 @@ const OTHERS: [(&[u8], &str); 5] = [
 ];
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// A plain tar is read in place.
+/// Returns a plain tar file as it is. Copies a pipe or a gzip file to a temporary file.
 pub(super) fn seekable(mut file: File) -> Result<File> {
     if !file.metadata()?.is_file() {
         return to_file(file);
@@ -49,7 +49,7 @@ pub(super) fn to_file(mut input: impl Read) -> Result<File> {
 fn copy(mut input: impl Read) -> io::Result<File> {
     let mut file = BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile()?);
     match io::copy(&mut input, &mut file) {
-        // The tar is then truncated too, and shows what is missing.
+        // A truncated gzip stream is accepted here. It yields a truncated tar, whose error can say what is missing.
         Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error),
         _ => file.flush()?,
     }

@@ -13,7 +13,7 @@ use crate::error::{Result, fail};
 
 /// Enough for 20,000 images with ten blobs of their own, in about 40 MiB.
 const ENTRIES_MAX: usize = 250_000;
-/// Entries with longer names are no part of an image.
+/// Names are cut off at this length, to limit memory. No file of an image has a longer name.
 const NAME_BYTES_MAX: usize = 255;
 /// Limit of the headers of one entry, which the library reads into memory.
 const HEADER_BYTES_MAX: u64 = 1 << 20;
@@ -23,9 +23,9 @@ const BLOCK_BYTES: u64 = 512;
 #[derive(Default)]
 pub(super) struct TarIndex {
     entries: HashMap<String, Entry>,
-    /// The folder with the images, for a tar of a directory.
+    /// The top-level folder that contains the index, if the tar was made from a directory. Otherwise empty.
     folder: String,
-    /// Why further entries may be missing.
+    /// If the tar is truncated or damaged, the error to report for a file that is not found.
     pub(super) damage: Option<String>,
 }
 
@@ -34,14 +34,15 @@ enum Entry {
     Link(String),
 }
 
-/// Ends after a number of bytes, which does not count what is skipped.
+/// A reader that reports the end of the file after `left_bytes` were read. Bytes that are skipped by seeking do not
+/// count.
 struct Limited<'a> {
     file: &'a File,
     left_bytes: &'a Cell<u64>,
 }
 
 impl TarIndex {
-    /// Blocks.
+    /// Reads the headers of all entries. Blocks.
     pub(super) fn read(file: &File) -> Result<Self> {
         let (length, left_bytes) = (file.metadata()?.len(), &Cell::new(HEADER_BYTES_MAX));
         let mut tar = tar::Archive::new(Limited { file, left_bytes });

@@ -1,4 +1,5 @@
-//! Loads an image into the cache: plan, missing blobs, finish. After a temporary error it begins with a new plan.
+//! Loads an image into the cache in three steps: asks which blobs are missing, uploads them, and has the image
+//! recorded. After a temporary error, it starts again with the first step.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +19,7 @@ use crate::source::Source;
 /// Enough to keep three cache nodes busy.
 const BLOBS_AT_ONCE: usize = 4;
 
-/// `transfer.proto` explains the fields.
+/// The options of a load. `LoadRequest` in `transfer.proto` explains the fields.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadOptions {
     pub public: bool,
@@ -32,7 +33,7 @@ pub struct LoadOptions {
 pub struct Loaded {
     /// Whether the cache lacked a part of the image or of its attachments.
     pub was_absent: bool,
-    /// The other image that the tag has kept.
+    /// If the tag was not moved because it points to another image in the cache: the digest of that image.
     pub kept_digest: Option<String>,
     pub warnings: Vec<String>,
 }
@@ -49,7 +50,7 @@ impl Cache {
         options: LoadOptions,
         progress: &Progress,
     ) -> Result<Loaded> {
-        // The tag is written before the attachments, so their damage must show now.
+        // Verify the attachments first. They are loaded after the tag is written, when it is too late to fail cleanly.
         for digest in image.attachments.iter().flat_map(|attachment| attachment.blobs.keys()) {
             verify(source, image, digest)
                 .await
@@ -60,7 +61,7 @@ impl Cache {
             loaded.warnings.extend(self.skipped_platform(source, image).await);
             return Ok(loaded);
         }
-        // Attachments stay as long as their image.
+        // Attachments need no pin, because they stay as long as their image.
         let options = LoadOptions {
             only_missing: !options.replace,
             pin: false,
@@ -80,7 +81,8 @@ impl Cache {
         Ok(loaded)
     }
 
-    /// Returns a warning if the image that a tag keeps lacks a platform of the skipped `image`.
+    /// For an `image` that was skipped because its tag points to another image in the cache: returns a warning if the
+    /// cached image lacks one of its platforms.
     async fn skipped_platform(&self, source: &dyn Source, image: &Image) -> Option<String> {
         let cached = platforms_of(self, &resolve(self, &image.name, &[]).await.ok()?).await;
         let mut skipped = platforms_of(source, image).await.into_iter();
@@ -159,7 +161,8 @@ impl Cache {
             reference: format!("{}@{digest}", image.name.repository),
             size_bytes: image.blobs.get(digest).copied().filter(|size_bytes| *size_bytes > 0),
         };
-        // A gRPC request cannot carry an error. It ends early instead, which the node takes for damage.
+        // A gRPC request stream cannot carry an error. After a read error, the stream just ends, and the node reports a
+        // damaged blob. Keep the read error, to report it instead.
         let read_error = Arc::new(OnceLock::<TransferError>::new());
         let bytes = source.blob(&image.name.repository, digest, 0).await?;
         let pieces = bytes.scan(
@@ -173,7 +176,8 @@ impl Cache {
                 }))
             },
         );
-        // Any node can take the blob of an owner that has joined since the command began.
+        // The owner may be unknown here, if it joined after the command began. Any other node can take the blob
+        // instead.
         let owner = self
             .nodes
             .iter()

@@ -15,7 +15,7 @@ use crate::source::Source;
 pub(super) struct BlobFile<'a> {
     pub(super) path: PathBuf,
     pub(super) digest: &'a Digest,
-    /// 0 if it is unknown.
+    /// The expected size; 0 if it is unknown.
     pub(super) size_bytes: u64,
 }
 
@@ -27,7 +27,8 @@ struct Hashed {
 }
 
 impl BlobFile<'_> {
-    /// Continues after the bytes of earlier attempts, which it verifies with the rest.
+    /// Downloads the blob, unless it is already there. Resumes a partial file from an earlier attempt, and verifies the
+    /// digest over the old and the new bytes together.
     pub(super) async fn fetch(&self, source: &dyn Source, repository: &Repository, progress: &Progress) -> Result<()> {
         if self.path.exists() && self.open(&self.path).await?.is_complete() {
             return Ok(());

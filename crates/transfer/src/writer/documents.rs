@@ -15,7 +15,8 @@ const IMAGE_CONFIGS: [&str; 2] = [
     "application/vnd.docker.container.image.v1+json",
 ];
 
-/// Returns the path and the content of each. The index comes first, so that a truncated tar still names its images.
+/// Returns the path and the content of each index and manifest. The index comes first, so that a truncated tar still
+/// names its images.
 pub(super) fn of(images: &[Image]) -> Result<Vec<(String, Bytes)>> {
     let mut entries = Vec::new();
     for image in images {
@@ -56,7 +57,8 @@ fn entry(image: &Image, keys: &[&str]) -> Descriptor {
     }
 }
 
-/// Docker's classic image store reads only this entry, which has one platform: linux/amd64, or else the first.
+/// Returns the image's entry for `manifest.json`, the only index that Docker's classic image store reads. An entry has
+/// a single platform: linux/amd64, or else the first one. Returns `None` for an artifact, or if a layer is missing.
 fn docker_image(image: &Image) -> Option<DockerImage> {
     let usual = image
         .platforms

@@ -34,7 +34,8 @@ pub(super) fn attach(rows: &mut [ImageRow]) {
             }
         }
     }
-    // The signatures of earlier versions and of single platforms are no images either.
+    // An attachment may belong to an earlier version or to a single platform, which has no row. Hide it too, unless it
+    // needs attention or the repository's first image cannot stand for it.
     if let Some(image) = rows.iter().position(|row| row.image.subject.is_none()) {
         for at in by_subject.into_values().flatten() {
             let is_well = rows[at].concern().is_none();
@@ -55,7 +56,9 @@ impl ImageRow {
         })
     }
 
-    /// Whether a list hides no problem and no use of `attachment` if it shows only this image.
+    /// Whether a list can show this image's row in place of the row of `attachment` without hiding anything. The
+    /// attachment must be complete, and in no worse state than the image. It also must not be desired, frozen or in a
+    /// cool-down.
     fn stands_for(&self, attachment: &Self) -> bool {
         let (own, other) = (&self.image, &attachment.image);
         own.subject.is_none()
