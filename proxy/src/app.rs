@@ -74,8 +74,8 @@ impl Proxy {
     }
 }
 
-/// Starts the proxy on bound sockets. It listens once nothing can fail any more, and is ready then: readiness does not
-/// depend on cache nodes or registries.
+/// Starts the proxy on bound sockets. It begins to listen only after every other step has succeeded, and is ready from
+/// then on: readiness does not depend on cache nodes or registries.
 ///
 /// Metrics go to the recorder that is installed at that time.
 ///
@@ -172,7 +172,8 @@ pub fn start(
     Ok(Proxy { addresses, mirror })
 }
 
-/// Starts to answer `kuik-proxy mirror`, which points the runtime at this proxy while the returned gate is open.
+/// Starts to answer the checks of `kuik-proxy mirror`. That process points the runtime at this proxy while the returned
+/// gate is open.
 fn start_mirror_mode(mirror: &Arc<MirrorMode>, check_socket: &Path, shutdown: &Shutdown) -> Result<Gate, CheckError> {
     let readiness = Readiness::new(shutdown);
     let gate = readiness.gate("cache nodes");
@@ -186,7 +187,8 @@ fn start_mirror_mode(mirror: &Arc<MirrorMode>, check_socket: &Path, shutdown: &S
 }
 
 /// Starts the background tasks: probes of unhealthy nodes, queries for known hosts, requests for delegated tokens, and
-/// requests to cache missed manifests. `logins` is open while all cache nodes judge mirror requests by their logins.
+/// requests to cache missed manifests. The gate `logins` is open while all cache nodes use the login of a mirror
+/// request to decide on its access, which older versions do not.
 fn start_background<S: BackendClient>(
     pull: &Arc<Pull<S>>,
     cluster_facts: &Arc<ClusterFacts>,

@@ -1,4 +1,4 @@
-//! The backends of content: cache nodes and source registries.
+//! The backends from which the proxy gets content: cache nodes and source registries.
 
 /// The number of a cache node. It never changes.
 pub(crate) type Ordinal = u32;

@@ -105,7 +105,7 @@ pub(crate) struct FailureReasons {
 pub(crate) struct Client {
     pub(crate) fallback: ClientFallback,
     pub(crate) access: ClientAccess,
-    /// Whether the client is a probe of a drill, which gets only what the cache nodes have.
+    /// Whether the client is a probe of `kuik chaos`. A probe gets content only from the cache nodes.
     pub(crate) is_probe: bool,
 }
 
@@ -116,17 +116,18 @@ pub(crate) enum ClientFallback {
     None,
     /// A mirror request: the client has a next host, so it gets an error early.
     NextHost,
-    /// A mirror request that gets the error immediately unless the content is cached.
+    /// A mirror request that gets an error immediately unless the content is cached.
     NextHostImmediately,
 }
 
 /// What gives a client access to private repositories.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClientAccess {
-    /// The access of this node, since the webhook has admitted the pod.
+    /// The client may read what this Kubernetes node may read, because the webhook has admitted its pod.
     OfNode,
-    /// The client's `Authorization` header, if it has one. Any pod on the node can cause a mirror request, so such a
-    /// request never uses a delegated token. The runtime has that pod's credentials for its next host.
+    /// The client may read what its own login allows: its `Authorization` header, if it has one. Any pod on the node
+    /// can cause a mirror request, so such a request never uses a delegated token. If the proxy refuses, the runtime
+    /// still has that pod's credentials for its next host.
     OfLogin(Option<HeaderValue>),
 }
 
@@ -168,7 +169,8 @@ pub(crate) struct BlobRequest {
     pub(crate) digest: Digest,
     /// Whether the request is for the rest of a body that has broken off.
     pub(crate) is_resumed: bool,
-    /// Where else the proxy could read the blob. Only the first request for a body makes an offer.
+    /// Tells the cache node where else the proxy could read the blob: at other cache nodes, or from peers. Only the
+    /// first request for a body carries an offer.
     pub(crate) offer: Offer,
 }
 
@@ -190,7 +192,7 @@ pub(crate) struct OpenBlob {
     pub(crate) size: Option<u64>,
     /// Offset of the first byte that follows. It is at most the requested one, and less if the backend ignores ranges.
     pub(crate) start: u64,
-    /// Offset after the last byte, if the request was to end before the end of the blob.
+    /// Offset after the last byte, if the request asked for a range with an end.
     pub(crate) end: Option<u64>,
     /// The bytes, from `start` on.
     pub(crate) frames: Frames,
@@ -218,7 +220,7 @@ impl OpenBlob {
     /// Waits for the first bytes.
     ///
     /// # Errors
-    /// The failure that came instead of them.
+    /// The failure that the stream yields instead of its first bytes.
     pub(crate) async fn begun(mut self) -> Result<Self, Failure> {
         self.frames = match self.frames.next().await {
             Some(first) => stream::iter([Ok(first?)]).chain(self.frames).boxed(),

@@ -161,7 +161,7 @@ impl Breakers {
         }
     }
 
-    /// Puts a node last that was slow to answer a ping, until a probe has shown whether it is down.
+    /// Makes a node that was slow to answer a ping a last resort, until a probe has shown whether it is down.
     pub(crate) fn doubt(&self, node: Ordinal, now: Instant) {
         if let Some(breaker) = self.lock().nodes.get_mut(&node) {
             breaker.doubt(now);

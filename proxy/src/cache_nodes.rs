@@ -99,7 +99,8 @@ impl CacheNodes {
         placement::rank(self.ordinals(), key)
     }
 
-    /// Returns all nodes for a blob, the nodes of this node's zone first. The first node of a zone has its replica.
+    /// Returns all nodes for a blob, with those in this proxy's zone first. In each zone, the node that ranks first is
+    /// the one that stores the replica.
     pub(crate) fn nearest(&self, key: &[u8]) -> Vec<Ordinal> {
         let (mut ranked, zone) = (self.ranked(key), self.zone());
         if self.zone_reads {
@@ -109,7 +110,8 @@ impl CacheNodes {
         ranked
     }
 
-    /// Returns the other nodes that are as near as `node`: those of this node's zone if `node` is there, or else all.
+    /// Returns the other nodes that are as near as `node`. If `node` is in this proxy's zone, these are the other nodes
+    /// of that zone. Otherwise they are the other nodes outside it.
     pub(crate) fn as_near_as(&self, node: Ordinal) -> Vec<Ordinal> {
         let zone = self.zone();
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);

@@ -88,7 +88,8 @@ pub fn serve(socket: &Path, readiness: Readiness, shutdown: &Shutdown) -> Result
             _ => {}
         }
         let listener = UnixListener::bind(socket)?;
-        // The directory decides who may connect: `kuik-proxy mirror` runs as another user.
+        // The permissions of the directory decide who may connect. The socket itself is open to everybody, because
+        // `kuik-proxy mirror` runs as another user.
         std::fs::set_permissions(socket, Permissions::from_mode(0o666))?;
         Ok(listener)
     };

@@ -1,9 +1,9 @@
 //! The registry hosts that the cache nodes know. They tell whether `host-port` in a path stands for `host:port`, or for
 //! a host whose own name has that form.
 //!
-//! The proxy queries a healthy node every few seconds, and keeps the last answer while none responds. A pull waits for
-//! a new answer only if its path may name an unknown host, and not for long: the pod may be the first that names that
-//! host.
+//! The proxy queries a healthy node every few seconds, and keeps the last answer while none responds. If the path of a
+//! pull may name an unknown host, the pull waits briefly for a new answer, because its pod may be the first to use that
+//! host. No other pull waits.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use crate::backend_client::BackendClient;
 use crate::pull::Pull;
 
-/// Interval between queries. After it, a host that a pod names for the first time can be written `host-port`.
+/// Interval between queries. The proxy learns of a host that a pod names for the first time within this interval.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
 /// An answer counts as fresh for this long: no pod is admitted, scheduled and pulled faster.
 const FRESH_FOR: Duration = Duration::from_millis(300);
@@ -113,8 +113,8 @@ impl ClusterFacts {
         *self.hosts.write().unwrap_or_else(PoisonError::into_inner) = known;
     }
 
-    /// Queries the cache nodes if the last answer is not new enough. Returns `false` if they do not answer within a
-    /// moment.
+    /// Queries the cache nodes if the last answer is not new enough. Returns `false` if they do not answer within
+    /// `REFRESH_TIMEOUT`.
     pub(crate) async fn refresh(&self) -> bool {
         let now = Instant::now();
         let oldest = now.checked_sub(FRESH_FOR).unwrap_or(now);
@@ -134,7 +134,7 @@ impl ClusterFacts {
             .is_some_and(|(_, outcome)| outcome == QueryOutcome::AllNodesDown)
     }
 
-    /// Waits for the first query to the cache nodes, which takes a moment if they are unresponsive.
+    /// Waits until the first query to the cache nodes has ended, for at most `FIRST_QUERY_TIMEOUT`.
     pub(crate) async fn first_query(&self) {
         let mut query = self.last_query.subscribe();
         let _unknown = timeout(FIRST_QUERY_TIMEOUT, query.wait_for(Option::is_some)).await;

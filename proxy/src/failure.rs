@@ -24,7 +24,7 @@ pub(crate) enum Failure {
     Denied,
     /// The cache nodes serve a private repository only to a mirror request with a login.
     LoginNeeded,
-    /// The cache node has the blob, but this alternative is less busy.
+    /// The cache node has the blob, but redirects the proxy to this other cache node, which is less busy.
     Redirected(Ordinal),
     /// The rules forbid requests to the source registry.
     Forbidden,

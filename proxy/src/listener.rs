@@ -19,8 +19,9 @@ use tokio::net::{TcpListener, TcpSocket};
 
 use handover::Handover;
 
-/// Timeout for a client that reads nothing. Most registries wait for ever, and the kernel's buffers hide minutes of a slow
-/// client's progress. A cache node closes its connection earlier, and the proxy then resumes the body.
+/// Timeout for a client that reads nothing. It is long because most registries have no such timeout, and because a slow
+/// client can read from the kernel's buffers for minutes without the proxy seeing any progress. A cache node closes its
+/// connection earlier, and the proxy then resumes the body.
 const WRITE_STALL: Duration = Duration::from_secs(1800);
 
 /// Reasons why the proxy cannot listen.

@@ -34,7 +34,7 @@ use block::Plan;
 
 /// Interval between checks of the proxy, and of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The entries are removed after this many failed checks in a row. A proxy that restarts may be back before.
+/// The entries are removed after this many failed checks in a row. That gives a restarting proxy time to come back.
 const FAILED_CHECKS_MAX: u32 = 3;
 
 /// The arguments of `kuik-proxy mirror`.
@@ -126,8 +126,8 @@ impl Writer {
         result.map(|()| plan.report)
     }
 
-    /// Removes the entries from each directory that no other process wants them in. Each process unlocks first, so one
-    /// of two that stop together gets the lock.
+    /// Removes the entries from each directory on which no other process holds a lock. Each process releases its own
+    /// locks first, so if two stop at the same time, one of them gets the exclusive lock.
     fn withdraw(&mut self) -> io::Result<()> {
         self.locks.clear();
         let withdraw_from = |path: PathBuf| {
@@ -146,7 +146,7 @@ impl Writer {
         results.into_iter().collect()
     }
 
-    /// Leaves a changed report for the proxy's admin port.
+    /// Writes the report to a file if it has changed. The proxy serves that file on its admin port.
     fn publish(&mut self, report: FilesReport) {
         if self.reported.as_ref() == Some(&report) {
             return;
@@ -171,8 +171,8 @@ fn not_written(problem: String) -> FilesReport {
 }
 
 impl MirrorSettings {
-    /// Returns the directories of `config_path`. containerd 2.2 and later may take a whole list for the name of one
-    /// directory, which then comes last.
+    /// Returns the directories of `config_path`. containerd 2.2 and later may treat a whole list, colons included, as
+    /// the name of one directory. So for a list, the directory of that name is returned as well, in the last place.
     fn containerd_directories(&self) -> Vec<PathBuf> {
         let listed = self.config_path.split(':').filter(|path| !path.is_empty());
         let literal = self.is_list().then_some(self.config_path.as_str());

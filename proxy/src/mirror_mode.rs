@@ -44,8 +44,8 @@ impl MirrorMode {
         }
     }
 
-    /// Notes a mirror request, and returns whether it is served. A registry on the node itself is not, unless it
-    /// `is_known`: the same name is another server for the cache nodes.
+    /// Notes a mirror request, and returns whether the proxy serves it. A registry on the node itself, such as
+    /// `localhost`, is served only if it `is_known`, because that name means a different server on a cache node.
     pub(crate) fn serves(&self, repository: &Repository, is_known: impl Fn(&SourceHost) -> bool) -> bool {
         self.is_used.store(true, Ordering::Relaxed);
         let (host, name) = (&repository.host, repository.name.as_str());
@@ -60,7 +60,7 @@ impl MirrorMode {
     }
 
     pub(crate) fn report(&self) -> MirrorReport {
-        // The file is in memory.
+        // The file is on an in-memory volume, so reading it does not block.
         let files = self.files_report.as_ref().and_then(|path| std::fs::read(path).ok());
         let probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
         let mut files = files.and_then(|text| serde_json::from_slice::<FilesReport>(&text).ok());

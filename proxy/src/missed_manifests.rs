@@ -20,7 +20,8 @@ const MISSED_MAX: usize = 1024;
 /// After this time a manifest is dropped from the list. A rate limit, such as Docker Hub's, renews itself within some
 /// hours.
 const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3600);
-/// The pauses before the requests for one manifest. The first lets the pull of the image start to fetch its layers.
+/// The pauses before the requests for one manifest. The first pause gives the runtime time to start on the image's
+/// layers, whose direct downloads the request then waits for.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
 /// Pause before a second request after a success. Cache nodes that have just restarted may have no quorum yet, and then
 /// do not record what they answer.

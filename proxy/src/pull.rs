@@ -1,8 +1,8 @@
 //! Finds what a runtime requests, at a cache node or at its source registry.
 //!
 //! Guarantees:
-//! - A pull is refused only after a request to the source registry itself, unless that was impossible, or the
-//!   client is a probe.
+//! - A pull is refused only after a request to the source registry itself. The exceptions are that such a request is
+//!   impossible, that the cache nodes ask for a login, and that the client is a probe or has a next host.
 //! - The bytes for the client were verified here, or by a cache node behind an authenticated link.
 //! - A tag never goes back to an older version while any backend knows a newer version.
 //! - A client with a next host gets an error after [`Pull::next_host_limit`], so that it tries that host.
@@ -105,7 +105,7 @@ impl<S: BackendClient> Pull<S> {
                     return Ok(self.answered(&search, backend, answer));
                 }
                 Err(refusal) => {
-                    // The client pulls the image from its next host, and the cache should still get it.
+                    // The client will pull the image from its next host, but the image should still be cached.
                     if refusal == Refusal::TimedOut && request.client.fallback != ClientFallback::None {
                         self.missed_manifests
                             .add(&request.repository, &request.reference, Instant::now());

@@ -11,6 +11,6 @@ pub(crate) enum Refusal {
     LoginNeeded,
     /// No backend that could know was reachable, or all are busy: the client should try another host, or retry.
     Unavailable,
-    /// The same, after a timeout.
+    /// Like `Unavailable`, but the cause was a timeout.
     TimedOut,
 }

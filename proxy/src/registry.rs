@@ -109,7 +109,8 @@ impl<S> ProxyRegistry<S> {
         if let Some(host) = Repository::host_with_port(name).filter(|host| !(self.knows_host)(host))
             && !self.can_read(name).await
         {
-            // A guess could return another registry's bytes under this name.
+            // The first part of the path may be a host with a port, or a namespace on Docker Hub. A wrong guess would
+            // return another registry's bytes under this name.
             return Err(RegistryError::Unavailable {
                 why: format!(
                     "cannot tell whether {host} is a registry, because no cache node responds: write docker.io/… if it is not"
@@ -181,7 +182,8 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
                 what: "a digest that is neither sha256 nor sha512",
             });
         }
-        // CRI-O and Docker stay with the host that sent the manifest.
+        // A request without `ns` may come from CRI-O or Docker. They fetch blobs only from the host that sent the
+        // manifest, so they have no next host.
         if query.context.ns.is_none() {
             client.fallback = ClientFallback::None;
         }

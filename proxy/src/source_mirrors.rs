@@ -10,8 +10,8 @@ use upstream::{MirrorOutcome, MirrorPolicy};
 use crate::breakers::Breakers;
 use crate::cluster_facts::ClusterFacts;
 
-/// Allows mirrors only in place of the cache nodes. A cache node that has refused a request has either tried the
-/// mirrors, or knows why not to.
+/// Lets this proxy use mirrors only when it stands in for the cache nodes. A cache node that has refused a request has
+/// either tried the mirrors itself, or has a reason not to.
 #[derive(Debug)]
 pub(crate) struct WithoutCacheNodes {
     nodes: NodeClient,
@@ -20,7 +20,7 @@ pub(crate) struct WithoutCacheNodes {
 }
 
 impl WithoutCacheNodes {
-    /// The metrics recorder must be installed by now.
+    /// Creates the policy and registers its counters, so the metrics recorder must already be installed.
     pub(crate) fn new(nodes: NodeClient, known: Arc<ClusterFacts>, breakers: Arc<Breakers>) -> Self {
         for outcome in MirrorOutcome::ALL {
             requests(outcome).increment(0);
@@ -32,7 +32,8 @@ impl WithoutCacheNodes {
 impl MirrorPolicy for WithoutCacheNodes {
     fn allows(&self, repository: &Repository, digest: Option<&Digest>) -> bool {
         let is_refused = self.nodes.failure_cause(repository).is_some() && !self.known.are_all_nodes_down();
-        // A cache node that is only slow may have the tag, or a rule for it.
+        // A tag goes to a mirror only if all cache nodes seem to be down. A cache node that is merely slow may have the
+        // tag, or a rule for it.
         let is_left_to_proxy = digest.is_some() || self.breakers.suspects_all_nodes();
         is_left_to_proxy && !is_refused && !self.known.is_private(repository)
     }

@@ -1,5 +1,9 @@
 //! Peer exchange: this proxy gets large blobs from other proxies, and serves them from the runtime's content store.
 //!
+//! The proxies of one zone that download the same blob form a *swarm*, and each is a *member* of it. One cache node,
+//! the *tracker*, tells each member where to read: at the cache node, or at another member, its *parent*. A *ticket* is
+//! a random value that identifies one download, and that a child needs to read from it.
+//!
 //! Guarantees:
 //! - A client gets a byte from a peer only after its chunk has matched the hash from a cache node.
 //! - Peers that die, hang or lie delay a chunk by at most [`PEER_TIMEOUT`](proto::swarm::PEER_TIMEOUT) once the cache
@@ -65,8 +69,8 @@ pub(crate) struct Swarms {
     tasks: TaskSet,
 }
 
-/// A download that asks to join a swarm. Its offer exists before the request is sent, because the first child may come
-/// before the response does.
+/// A download that asks to join a swarm. It offers the blob to other proxies before it sends its request, because the
+/// first child may connect before the cache node's response arrives.
 pub(crate) struct Invitation {
     peers: Arc<Swarms>,
     join: Join,
@@ -135,8 +139,8 @@ impl Invitation {
         HeaderValue::from_bytes(&serde_json::to_vec(&self.join).ok()?).ok()
     }
 
-    /// Makes the download a member, if `backend` is a cache node and the blob is large. That node is its tracker; the
-    /// remaining `nodes` replace it in their order.
+    /// Makes the download a member of the swarm, if `backend` is a cache node and the blob is large. That cache node
+    /// becomes the tracker. If it fails, the remaining `nodes` take over in their order.
     pub(crate) fn accept(
         self,
         request: &BlobRequest,

@@ -41,7 +41,7 @@ struct Entry {
 }
 
 impl TagVersions {
-    /// Returns the version for a request for a tag.
+    /// Returns the newest version of a tag that this proxy has seen, to be sent with a request for the tag.
     pub(crate) fn get(&self, repository: &Repository, tag: &Tag) -> Option<CacheIndex> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.clock += 1;

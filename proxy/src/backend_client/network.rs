@@ -41,9 +41,9 @@ pub(crate) struct NetworkBackends {
 }
 
 impl NetworkBackends {
-    /// Creates the clients without connecting. `tls` has the client certificate for nodes at `https`, and their CA.
-    /// Every request has the header with `node_name`, the name of this node. `mirrors` gets the client of the
-    /// cache nodes.
+    /// Creates the clients without connecting. `tls` has the client certificate and the CA for cache nodes with `https`
+    /// URLs. Every request to a cache node carries `node_name`, the name of this Kubernetes node, in a header.
+    /// `mirrors` builds the mirror policy from the client of the cache nodes.
     pub(crate) fn new(
         cache_nodes: Arc<CacheNodes>,
         tls: Option<&Tls>,
@@ -86,7 +86,7 @@ impl NetworkBackends {
         self.registries(access).with_mirrors(Arc::clone(&self.mirrors))
     }
 
-    /// Returns a node for the request of a client.
+    /// Returns a cache node whose requests carry the urgency and the login of `client`.
     fn node_for(&self, node: Ordinal, client: &Client) -> Result<Node, Failure> {
         let mut node = self.node(node)?;
         if client.is_probe {

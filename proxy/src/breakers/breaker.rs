@@ -41,7 +41,7 @@ pub(crate) enum BreakerState {
 pub(crate) struct Breaker {
     state: BreakerState,
     refusals: u32,
-    /// Whether the breaker is open without a fault, until the next probe.
+    /// Whether the breaker is open only as a precaution: no request has failed, and the next probe decides.
     is_doubt: bool,
     pause: Duration,
     probe_at: Option<Instant>,
@@ -96,12 +96,12 @@ impl Breaker {
                     self.open(now);
                 }
             }
-            // The breaker is already open, so the failure of a last resort says nothing new.
+            // The source is only used as a last resort already, so another failure changes nothing.
             (BreakerState::Open | BreakerState::HalfOpen, _) => {}
         }
     }
 
-    /// Opens a closed breaker without a fault, and makes a probe due.
+    /// Opens a closed breaker as a precaution, although no request has failed, and makes a probe due immediately.
     pub(crate) fn doubt(&mut self, now: Instant) {
         if self.is_closed() {
             self.state = BreakerState::Open;
@@ -110,7 +110,7 @@ impl Breaker {
         }
     }
 
-    /// Ends a doubt. Returns whether there was one.
+    /// Returns whether the breaker was opened only as a precaution, and clears that mark.
     pub(crate) fn take_doubt(&mut self) -> bool {
         std::mem::take(&mut self.is_doubt)
     }

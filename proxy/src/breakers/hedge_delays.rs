@@ -10,8 +10,9 @@ use std::time::Duration;
 use oci::SourceHost;
 use tokio::time::Instant;
 
-/// The default hedge delay. containerd 2.3 gives up after 30 s, and the source registry needs time to answer before that.
-/// A cache node repeats an unanswered request after 15 s, and the content should not be fetched twice if that succeeds.
+/// The default hedge delay. It is below the 30 s after which containerd 2.3 gives up, so that the source registry has
+/// time to answer. It is above the 15 s after which a cache node repeats an unanswered request: if the repeated request
+/// succeeds, the content should not be fetched twice.
 pub(crate) const HEDGE_DELAY: Duration = Duration::from_secs(20);
 /// The hedge delay if the source won the last race: long enough for a cache node to serve cached content.
 pub(crate) const HEDGE_DELAY_SHORT: Duration = Duration::from_secs(1);

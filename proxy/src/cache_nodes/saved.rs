@@ -84,7 +84,8 @@ impl SavedNodes {
 }
 
 impl Content {
-    /// Compares the nodes and their addresses. The log index always grows, and is no reason to save.
+    /// Compares only the nodes and their addresses. The log index of the list grows all the time, which is no reason to
+    /// write the file.
     fn is_about_the_same(&self, other: &Self) -> bool {
         (&self.cache_nodes.nodes, &self.addresses) == (&other.cache_nodes.nodes, &other.addresses)
     }

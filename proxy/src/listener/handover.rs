@@ -23,8 +23,8 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
 /// After a handover, the listener closes if no connection comes for this long: a handshake on loopback takes
 /// microseconds.
 const QUIET_AFTER_HANDOVER: Duration = Duration::from_millis(200);
-/// The quiet period without a handover. Clients are then better off if they are refused immediately, so the period is
-/// only long enough to empty the queue.
+/// How long the listener waits for a further connection if no other proxy takes over. Clients are then better off if
+/// they are refused immediately, so this is only long enough to empty the queue.
 const QUIET_WITHOUT_HANDOVER: Duration = Duration::from_millis(20);
 const CLOSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum time to accept connections after a handover, in case the kernel ignores the filter.
@@ -175,8 +175,8 @@ impl Incoming for Handover {
     }
 }
 
-/// Pauses after a failed `accept`, for example without descriptors or for a connection that was already closed: an
-/// immediate retry would only use CPU.
+/// Pauses after a failed `accept`, for example when the process is out of file descriptors or the connection was
+/// already closed. An immediate retry would only use CPU.
 async fn pause_after(error: &io::Error) {
     tracing::debug!(%error, "accept failed");
     sleep(ACCEPT_RETRY_DELAY).await;

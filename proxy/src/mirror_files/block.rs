@@ -1,5 +1,5 @@
-//! kuik's lines in a configuration file. Removing them restores the file byte for byte, so there are no backups: the
-//! first line says what else has to be undone.
+//! Adds kuik's block of lines to a configuration file, and removes it. Removing the block restores the file byte for
+//! byte, so no backup is needed: the block's first line records what else has to be undone, such as creating the file.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,8 @@ pub(super) enum Found {
     /// It does not exist, and neither do this many of the directories above it.
     Missing(usize),
     Text(String),
-    /// It must not be changed, for the reason that follows its name in a sentence.
+    /// The file must not be changed. The text gives the reason, and follows the file's name in a message: "is too
+    /// large".
     Untouchable(&'static str),
 }
 
@@ -49,7 +50,8 @@ impl Found {
 }
 
 impl Plan {
-    /// Adds the edit that gives a file the text `wanted`, or without one its original state.
+    /// Adds the edit that gives a file the text `wanted`. If `wanted` is `None`, the edit restores the file's original
+    /// state.
     pub(super) fn set(&mut self, path: PathBuf, found: &Found, wanted: Option<String>) {
         match wanted.map_or_else(|| found.original(), Found::Text) {
             wanted if wanted == *found => {}

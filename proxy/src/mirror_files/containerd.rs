@@ -1,8 +1,8 @@
 //! Decides which `hosts.toml` files of containerd get kuik's entry.
 //!
-//! containerd takes the first directory of `config_path` that has a directory for the registry or `_default`. kuik creates
-//! `_default`, and changes other people's directories only on request, or if they name nothing but the registry: they may
-//! name a mirror that kuik would bypass.
+//! containerd uses the first directory of `config_path` that has a subdirectory for the registry or the subdirectory
+//! `_default`. kuik creates `_default`. Somebody else's subdirectory may name a mirror that kuik would bypass, so kuik
+//! changes it only if `--prepend` lists the registry, or if its file names no host but the registry itself.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,7 +37,8 @@ pub(super) struct HostDirectory {
 /// Plans the entries. `directories` are [`MirrorSettings::containerd_directories`].
 pub(super) fn plan(directories: &[Directory], settings: &MirrorSettings) -> Plan {
     let (listed, literal) = directories.split_at(directories.len() - usize::from(settings.is_list()));
-    // `_default` hides the registries of all later directories, with their certificates.
+    // A `_default` hides the registries of all later directories, and their certificates. So it goes into the last
+    // directory that has any registry.
     let has_hosts = |directory: &Directory| directory.hosts.keys().any(|name| name != DEFAULT);
     let for_default = listed
         .iter()
@@ -45,7 +46,9 @@ pub(super) fn plan(directories: &[Directory], settings: &MirrorSettings) -> Plan
         .find(|directory| has_hosts(directory))
         .or(listed.first());
     let has_foreign_default = directories.iter().any(Directory::has_foreign_default);
-    // A runtime that takes the list for one directory does not read somebody else's `_default`.
+    // If somebody else has a `_default`, kuik creates none, not even in the directory that is named after the whole
+    // list. The exception is `--prepend _default`: a runtime that reads only that directory would not see the entry in
+    // the other `_default`.
     let is_literal_wanted = !has_foreign_default || settings.prepend.iter().any(|host| host == DEFAULT);
     let wanted_in = for_default.filter(|_| !has_foreign_default).into_iter();
     let wanted_in: Vec<&Directory> = wanted_in.chain(literal.iter().filter(|_| is_literal_wanted)).collect();
@@ -123,7 +126,8 @@ fn plan_foreign(
             &(certificates(&found.others) + &lines),
             n_directories,
         ))),
-        // containerd 1.6 takes such a file for invalid, and uses the certificates instead. The entry would end that.
+        // containerd 1.6 treats a file without a table `host` as invalid, and uses the certificates beside it instead.
+        // kuik's entry would make the file valid, and containerd would stop using those certificates.
         Found::Text(text) if !has_host_table(&text) && !certificates(&found.others).is_empty() => Err(format!(
             "{on_node} has no table [host], so containerd may use the certificates beside it: list them in that file, \
              with a host"
@@ -177,7 +181,7 @@ fn has_only_defaults(table: &Table, host: &str) -> bool {
         ("host", Value::Table(hosts)) => hosts
             .iter()
             .all(|(url, own)| is_registry(url) && own.as_table().is_some_and(|own| has_only_defaults(own, host))),
-        // A registry without these is blocked on purpose.
+        // A registry that lacks `pull` or `resolve` is blocked on purpose.
         ("capabilities", Value::Array(all)) => ["pull", "resolve"].iter().all(|one| all.contains(&(*one).into())),
         (_, value) => value.as_bool() == Some(false),
     })
@@ -218,8 +222,8 @@ fn certificates(files: &[String]) -> String {
     keys.map(|(key, value)| format!("{key} = {value}\n")).collect()
 }
 
-/// Inserts the entry before the first table. A line may also begin with a bracket within a value, so the result must
-/// mean the same as the text, but for the entry.
+/// Inserts the entry before the first table. A line inside a multi-line value may also begin with a bracket, so each
+/// candidate position is checked: apart from the new entry, the result must parse to the same TOML as `text`.
 fn prepended(text: &str, port: u16) -> Option<String> {
     let without_proxy = |text: &str| {
         let mut table: Table = text.parse().ok()?;

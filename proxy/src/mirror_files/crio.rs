@@ -79,7 +79,7 @@ fn names(file: &Table, host: &SourceHost) -> bool {
             .filter(|prefix| prefix.as_str() != Some(""))
             .or(entry.get("location"))
     });
-    // The lists of the first format.
+    // The lists of blocked and insecure registries in version 1 of the file format.
     let list = |kind| file.get("registries")?.get(kind)?.get("registries")?.as_array();
     let mut all = prefixes
         .chain(["block", "insecure"].into_iter().filter_map(list).flatten())

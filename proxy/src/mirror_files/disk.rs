@@ -96,7 +96,7 @@ pub(super) fn remove_unfinished(directory: &Path) {
     }
 }
 
-/// Removes the directories that kuik has created for a file. One in which somebody has put a file is no longer kuik's.
+/// Removes the directories that kuik created for a file, and stops at the first that is not empty.
 fn remove_parents(file: &Path, n_directories: usize) {
     let _in_use = file
         .ancestors()
@@ -105,10 +105,10 @@ fn remove_parents(file: &Path, n_directories: usize) {
         .try_for_each(fs::remove_dir);
 }
 
-/// Replaces a file, and keeps its owner and mode. Neither a reader nor a power cut leaves a part of it, unless the
-/// file has to be [overwritten](overwrite).
+/// Replaces a file atomically, and keeps its owner and mode. Neither a concurrent read nor a power cut can expose a
+/// partly written file, unless the file has to be [overwritten](overwrite).
 pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
-    // Two processes in two containers have the same id.
+    // The name contains the time and not the process id, because processes in two containers can have the same id.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let unfinished = path.with_file_name(format!("{UNFINISHED}{}", now.as_nanos()));
     let mut file = File::create_new(&unfinished)?;
@@ -129,8 +129,9 @@ pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     write().inspect_err(|_| drop(fs::remove_file(&unfinished)))
 }
 
-/// Changes a file in place, because this process cannot give a new file its group, as on MicroK8s. One write covers all of
-/// the old text, so the file is valid before it is truncated.
+/// Changes a file in place. That is needed if this process may not give a new file the owner and group of the old one,
+/// as on MicroK8s. The new text is padded with line breaks to cover all of the old text in one write, so the file is
+/// valid even before it is truncated.
 fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
     let mut padded = text.as_bytes().to_vec();

@@ -38,14 +38,15 @@ pub(crate) struct Body<S: BackendClient> {
     request: BlobRequest,
     search: Search,
     backend: Backend,
-    /// Counts this body while it comes directly from its source.
+    /// Held while the body comes directly from its source registry, so that `MissedManifests` can count such bodies.
     _direct: Option<Arc<()>>,
     /// `None` if the opened part is not the one that the client selected, and after the frames have ended: no stream is
     /// polled after its end.
     frames: Option<Frames>,
-    /// Offset at which the frames end, if the request was to end before the end of the blob.
+    /// Offset at which the frames end, if the request asked for a range with an end.
     frames_end: Option<u64>,
-    /// The membership in the blob's swarm. While it has a parent, `frames` is `None`.
+    /// The membership in the blob's swarm. While the body comes from a parent, which is another proxy, `frames` is
+    /// `None`.
     member: Option<Member>,
     provenance: Provenance,
     progress: Progress,
@@ -138,7 +139,8 @@ impl<S: BackendClient> Body<S> {
                         return Ok(Some(bytes));
                     }
                     FrameOutcome::Hold => continue,
-                    // The chunks had the hashes of the cache node's fill, so that fill is wrong.
+                    // Each chunk matched the hash that the cache node sent for it, but the blob does not match its
+                    // digest. So the cache node itself has downloaded wrong bytes.
                     FrameOutcome::Corrupt => return Err(Refusal::Unavailable),
                 }
             }
@@ -297,7 +299,7 @@ impl<S: BackendClient> Body<S> {
         self.frames = Some(frames);
     }
 
-    /// Once bytes were sent, the blob exists, whatever a backend says now.
+    /// Turns "not found" into a cache miss once bytes were sent: the blob exists, whatever a backend says afterwards.
     fn as_existing(&self, failure: Failure) -> Failure {
         if failure == Failure::NotFound && self.progress.has_sent() {
             Failure::CacheMiss

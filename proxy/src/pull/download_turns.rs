@@ -6,7 +6,7 @@
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 
-/// One for each thread of the proxy.
+/// Maximum number of downloads that are ready to run at once: one for each thread of the proxy.
 const READY_MAX: usize = 4;
 
 /// The queue of the bodies that have a frame to hash.

@@ -90,7 +90,8 @@ impl<S: BackendClient> Pull<S> {
         }
     }
 
-    /// Waits for `source`, the request to the source registry. The error is a skipped cache node that is up after all.
+    /// Waits for `source`, the request to the source registry. If a cache node that was skipped as down turns out to be
+    /// up, returns that node as the error instead.
     async fn source_or_recovered_node<T>(
         &self,
         source: impl Future<Output = T>,
@@ -124,8 +125,8 @@ impl<S: BackendClient> Pull<S> {
         pings.filter_map(ready)
     }
 
-    /// Returns one of `nodes` once it is up. Its breaker may stay open for seconds longer, and the source registry, which
-    /// is queried instead, may hang for minutes.
+    /// Pings `nodes` repeatedly, and returns the first that is up. Waiting for its breaker to close could take seconds
+    /// longer, and the source registry, which is queried meanwhile, may hang for minutes.
     async fn recovered_node(&self, nodes: Vec<Ordinal>) -> Ordinal {
         let recovery = |node| async move {
             loop {
@@ -142,9 +143,10 @@ impl<S: BackendClient> Pull<S> {
         }
     }
 
-    /// Pings the remaining cache nodes together after the loss of a cache node, and prefers the quick ones. If this proxy is
-    /// cut off from all cache nodes, a pull then waits for one node instead of each. And a node that has just recovered is
-    /// used before the source registry, which knows no rules for tags.
+    /// After a cache node was unreachable, pings all remaining cache nodes at once, and prefers those that answer
+    /// quickly. If this proxy is cut off from all cache nodes, a pull then waits for one timeout instead of one per
+    /// node. And a node that has just recovered is used before the source registry, which does not apply kuik's rules
+    /// for tags, such as a freeze.
     ///
     /// If no node answers quickly, all may just be busy. The pings then race the source registry. Unless a node wins, the
     /// request to the source registry, or its answer, stays in `hedge`.
@@ -203,7 +205,8 @@ impl<S: BackendClient> Pull<S> {
         let hedge_delays = &self.breakers.hedge_delays;
         let mut node = pin!(node);
         if hedge.is_none() {
-            // The search for the rest of a body began long ago, and its client has the headers.
+            // The time already waited does not count for the rest of a body: that search began long ago, and the client
+            // already has the headers.
             let waited = if search.is_for_rest() {
                 Duration::ZERO
             } else {
@@ -241,7 +244,9 @@ impl<S: BackendClient> Pull<S> {
             breakers.failed(Backend::Upstream, search.host(), failure, Instant::now());
             let limit = match failure {
                 Failure::NotFound if is_direct => Some(SHORT_SOURCE_TIMEOUT),
-                // Without credentials, this may be a private image that the cache node is about to get.
+                // The cache nodes have no further credentials for this proxy, so the "not found" is probably final, and
+                // the wait is limited. Until that is known, the image may be a private one that the cache node is about
+                // to get.
                 Failure::NotFound if search.has_token_reply() => Some(HEDGE_DELAY),
                 _ => None,
             };

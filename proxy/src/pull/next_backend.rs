@@ -4,7 +4,8 @@
 //! - The search ends: each call returns an untried backend, or the answer.
 //! - A cache node with an open breaker is queried only after all cache nodes with a closed breaker.
 //! - A refusal of the cache nodes leads to one request to the source registry, unless they ask for a login.
-//! - The source registry is queried before any answer that says "unavailable".
+//! - The source registry is queried before any answer that says "unavailable", unless its breaker is open and the
+//!   client has a next host.
 //! - No answer is "too many requests".
 
 use std::time::Duration;

@@ -40,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) enum TokenReply {
     /// There is a token.
     Granted,
-    /// The cache nodes have no credentials for this node that the source has not already seen.
+    /// The cache nodes have no token for this node, or only the one that the source registry has already been sent.
     Refused,
     /// No cache node answered in time.
     Unknown,
@@ -68,8 +68,8 @@ impl<S: BackendClient> Pull<S> {
         None
     }
 
-    /// Uses the cache nodes that the facts list, if the list is newer than the last one. Nodes of the first release have no
-    /// list.
+    /// Takes this node's zone from the facts, and their list of cache nodes if it is newer than the last one. Cache
+    /// nodes of the first release send no list.
     pub(crate) fn learn_nodes(&self, facts: &TierFacts) {
         if let Some(zone) = &facts.zone {
             self.cache_nodes.set_zone(zone);
@@ -96,7 +96,7 @@ impl<S: BackendClient> Pull<S> {
         self.breakers.set_nodes(&nodes);
     }
 
-    /// Pings all cache nodes: if any is up, its answer is worth waiting for.
+    /// Pings all cache nodes, and returns whether any is up.
     pub(crate) async fn is_any_node_alive(&self) -> bool {
         let nodes = self.cache_nodes.ranked(b"").into_iter();
         join_all(nodes.map(|node| self.backends.ping(node)))

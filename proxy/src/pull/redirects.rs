@@ -1,4 +1,4 @@
-//! Lets the first cache node of a blob redirect this proxy to a cache node that is less busy (ADR 44).
+//! Lets the cache node that gets the first request for a blob redirect this proxy to a less busy cache node (ADR 44).
 //!
 //! A redirect never fails a pull. If the other node does not begin to send at once, for whatever reason, the first node
 //! gets the request again, and has to serve it.
@@ -21,7 +21,7 @@ impl<S: BackendClient> Pull<S> {
         part: Part,
     ) -> Result<(Backend, OpenBlob), Failure> {
         let mut offering = request.clone();
-        // A probe must not cause extra replicas.
+        // A probe offers no alternatives, because a redirect can create an extra replica.
         if let Backend::Node(node) = first
             && !request.client.is_probe
         {

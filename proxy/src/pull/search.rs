@@ -202,7 +202,8 @@ impl Search {
     }
 
     /// Returns the skipped cache nodes that must fail a ping before the source registry's answer counts. The source
-    /// registry knows no rules for tags, so an open breaker is not reason enough to let it resolve a tag.
+    /// registry does not apply kuik's rules for tags, such as a freeze, so an open breaker is not reason enough to let
+    /// it resolve a tag.
     pub(crate) fn nodes_to_recheck(&self) -> Vec<Ordinal> {
         if self.is_for_tag && !self.has_pinged {
             self.skipped_nodes()

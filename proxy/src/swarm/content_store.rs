@@ -1,5 +1,5 @@
-//! Finds a blob in containerd's content store. The layout is private to containerd, so only this module knows it, and a
-//! change of it costs only speed. All functions block.
+//! Finds a blob in containerd's content store. The layout is private to containerd, so only this module knows it, and
+//! if containerd changes it, pulls only become slower. All functions block.
 //!
 //! A blob grows in `ingest/*/data`, beside a file `ref` that ends with its digest. It is then renamed to
 //! `blobs/<algorithm>/<encoded>`. An open file survives that, and the deletion of an unpacked layer.
@@ -24,7 +24,8 @@ pub(super) fn open(root: &Path, digest: &Digest) -> Option<File> {
     complete.ok().or_else(|| open_growing(root, digest))
 }
 
-/// An abandoned download may have the same digest, so this takes the file that was written last.
+/// Opens the file of an unfinished download. An abandoned download may have the same digest, so this takes the file
+/// that was written last.
 fn open_growing(root: &Path, digest: &Digest) -> Option<File> {
     let ingests = fs::read_dir(root.join("ingest"))
         .ok()?

@@ -8,8 +8,9 @@ use proto::swarm::{
 };
 use tokio::time::Instant;
 
-/// How long a download waits for a chunk that its cache node is still fetching, before peers get the blame. Together with
-/// their time, it is less than the 30 s after which a response without progress is ended.
+/// How long a download waits for a chunk that the cache node itself is still fetching. Only then does the parent's own
+/// timeout, `PEER_TIMEOUT`, start. The sum of both stays below the 30 s after which a response without progress is
+/// ended.
 pub(super) const FILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A download gives up on peers after this many timeouts, each of which has cost it seconds.
 const TIMEOUTS_MAX: u32 = 2;
@@ -18,7 +19,7 @@ const HASHES_MIN: usize = 64;
 
 pub(super) struct Download {
     size_bytes: u64,
-    /// `None` while it waits for an assignment.
+    /// Where the next bytes come from; `None` while the download waits for the tracker to assign a supplier.
     supplier: Option<Supplier>,
     /// The parent that has failed, until that is reported.
     failed: Option<Parent>,
@@ -33,7 +34,8 @@ pub(super) struct Download {
     /// The hashes of the chunks from `first_hash` on.
     hashes: VecDeque<blake3::Hash>,
     first_hash: u64,
-    /// Whether the blob is not hashed as a whole on its way to the client, so that only verified hashes will do.
+    /// Whether the download accepts only chunk hashes from a blob that the cache node has verified. That is necessary
+    /// if the proxy does not check the whole blob against its digest on the way to the client.
     needs_verified: bool,
     /// Whether the cache node has answered the last report, and was still fetching the blob then.
     is_filling: bool,
@@ -88,7 +90,8 @@ impl Download {
         self.hashes.get(usize::try_from(position).ok()?).copied()
     }
 
-    /// Whether not even the cache node has the current chunk yet, so that no parent is to blame for the wait.
+    /// Whether the cache node itself is still fetching the current chunk. In that case the wait is not the parent's
+    /// fault.
     pub(super) fn awaits_fill(&self) -> bool {
         self.is_filling && self.hashes.is_empty() && self.supplier != Some(Supplier::CacheNode)
     }
@@ -148,7 +151,8 @@ impl Download {
         self.is_stalled = !self.awaits_fill();
     }
 
-    /// Asks for another parent, unless the download already has one.
+    /// Notes that `parent` has failed and asks for another, unless the tracker has already assigned a different
+    /// supplier.
     pub(super) fn fail(&mut self, parent: Parent) {
         if self.supplier == Some(Supplier::Peer(parent)) {
             (self.supplier, self.failed, self.event) = (None, Some(parent), Some(Event::ParentFailed));
@@ -183,10 +187,11 @@ impl Download {
         }
     }
 
-    /// Takes the response to a report with this progress, which asked for the hashes from `hashes_from` on.
+    /// Applies the tracker's response to a report. `reported` is the progress in that report, and `hashes_from` the
+    /// first chunk whose hash it asked for.
     pub(super) fn assign(&mut self, assignment: &Assignment, reported: &Progress, hashes_from: Option<u64>) {
         self.is_filling = assignment.filling && !self.needs_verified;
-        // After a later event, the assignment is out of date.
+        // If another event has happened since the report, the assigned supplier is out of date.
         if self.event == reported.event {
             (self.failed, self.event) = (None, None);
             self.supplier = assignment.supplier.filter(|_| !self.refuses_parents).or(self.supplier);
@@ -202,7 +207,8 @@ impl Download {
 }
 
 impl Waiting {
-    /// Returns whether the download waits. A measurement needs some time, so reports in quick succession repeat it.
+    /// Returns whether the download spends more than `WAITING_SHARE` of its time waiting for its supplier. A
+    /// measurement needs some time, so reports in quick succession repeat the last result.
     fn measure(&mut self, now: Instant) -> bool {
         let elapsed = now - self.measured_at;
         if elapsed >= STALL_TIMEOUT / 2 {

@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ParentFailure {
     Unreachable,
-    /// It no longer offers the blob, or sends too many others.
+    /// The parent no longer offers the blob, or is already sending too many responses.
     Refused,
     BrokeOff,
     WrongBytes,

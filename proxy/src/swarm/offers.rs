@@ -1,5 +1,5 @@
-//! The blobs that other proxies may read from this one, and the registry of the peer port, in which the name of a
-//! repository is a ticket.
+//! The blobs that this proxy offers to other proxies, and the registry that serves them on the peer port. A request to
+//! that registry has the ticket of an offer in place of the repository name.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -30,11 +30,13 @@ use super::download::FILL_TIMEOUT;
 
 /// Maximum number of offers. Each keeps a file open, and with it the disk space of a layer that containerd has deleted.
 const OFFERS_MAX: usize = 64;
-/// A proxy sends to the children of this many blobs at once: containerd downloads three layers of an image at a time.
+/// Number of blobs that a proxy can send to all their children at once. containerd downloads three layers of an image
+/// at a time.
 const BLOBS_SENT_MAX: usize = 4;
 /// How long the file of a blob is looked for. containerd creates it before it reads the first byte.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pauses between two looks at a file that has not appeared or grown yet. Each hop delays a chunk by up to the maximum.
+/// Pauses between checks of a file that has not appeared or grown yet. Each proxy in a chain of peers delays a chunk by
+/// up to the longest pause.
 const POLL: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(16));
 /// Maximum length of one read.
 const READ_BYTES: u64 = 256 << 10;
@@ -213,7 +215,8 @@ impl BlobReader for GrowingFile {
 }
 
 impl GrowingFile {
-    /// Fails if the pull was cancelled, or the file has not grown for as long as a child waits.
+    /// Returns the next bytes, and waits for the runtime to write them. Fails if the pull was cancelled, or if the file
+    /// has not grown for so long that the child has given up.
     async fn next(mut self: Box<Self>) -> io::Result<Option<(Bytes, Box<Self>)>> {
         let (deadline, mut pause) = (Instant::now() + FILL_TIMEOUT + PEER_TIMEOUT, Duration::ZERO);
         while !self.remaining.is_empty() {

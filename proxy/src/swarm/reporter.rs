@@ -43,7 +43,8 @@ impl Reporter {
         };
         let reporting = async {
             let end = self.report_until_end(offer.as_ref()).await;
-            // The offer outlives the pull, and the login of a mirror request must not.
+            // The offer lasts longer than the pull. The login of a mirror request must not, so the reporter that holds
+            // it is dropped first.
             drop(self);
             if end == Event::Finished && offer.is_some() {
                 sleep(OFFERED_FOR + PEER_TIMEOUT).await;

@@ -80,7 +80,7 @@ impl Node {
             .manifest(&self.url, Method::HEAD, repository, reference, &call())
             .await;
         if answer.map_err(failure)?.notes.warning.is_some() {
-            // The cache node may only know an older image of the tag.
+            // The answer has a warning, so the cache node may only know an older image of the tag.
             Err(Failure::SourceFailed)
         } else {
             Ok(())

@@ -32,7 +32,7 @@ pub(super) async fn manifest(client: MirroredClient, request: &ManifestRequest) 
     })
 }
 
-/// A tag from a mirror is stale.
+/// Returns the notes of an answer. A tag that a mirror resolved is marked as stale.
 fn notes<T>(fetched: &Fetched<T>, request: &ManifestRequest) -> Notes {
     let is_stale = fetched.is_from_mirror() && request.reference.digest().is_none();
     Notes {
@@ -64,7 +64,8 @@ pub(super) async fn blob(
 ) -> Result<OpenBlob, Failure> {
     let opened = match client.get_blob(&request.repository, &request.digest, part).await {
         Ok(opened) => opened,
-        // This error comes if a range begins after the end of the blob. The proxy's own server then tells the client.
+        // A range that begins after the end of the blob causes this error. The proxy's own server then tells the client
+        // that the range cannot be satisfied.
         Err(UpstreamError::Protocol { .. }) if part.start > 0 => return past_the_end(&client, request, part).await,
         Err(error) => return Err(failure(error)),
     };
