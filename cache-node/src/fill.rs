@@ -1,9 +1,10 @@
 //! Fetches a missing blob once, streams it to every reader that needs it, verifies it and commits it to the blob store.
 //!
-//! A fill does not depend on any client connection. Any number of readers attach to it at any time and stream from the
-//! first byte or an offset as bytes arrive. A reader that disconnects changes nothing. When a source fails, the fill
-//! continues with the next one after the last byte received. No response is complete before the digest is verified. On
-//! a mismatch every response ends early and nothing is stored. With a full disk the blob is still streamed.
+//! A *fill* is one such download. It does not depend on any client connection. Any number of readers attach to it at
+//! any time and stream from the first byte or an offset as bytes arrive. A reader that disconnects changes nothing.
+//! When a source fails, the fill continues with the next one after the last byte received. No response with a whole
+//! blob is complete before the digest is verified. On a mismatch every response ends early and nothing is stored. With
+//! a full disk the blob is still streamed.
 //!
 //! Parallel [`ranges`] speed up a large blob, and serve the clients that request only a part of it.
 //!
@@ -93,8 +94,8 @@ impl FillLimits {
         (self.fills_max / 2).max(1)
     }
 
-    /// The number of fills in flight at which this node stops copying the downloads of other nodes. The repair makes
-    /// these replicas later.
+    /// The number of fills in flight at which this node stops copying the downloads of other nodes. Replica repair
+    /// creates the missing replicas later.
     pub(crate) fn copies_max(&self) -> usize {
         (self.fills_max / 8).max(1)
     }
@@ -112,7 +113,7 @@ pub(crate) trait CommittedSink: Send + Sync + 'static {
     /// Called when the blob store has the blob. Runs in the fill's task, so a slow implementation delays no client.
     async fn committed(&self, filled: Filled);
 
-    /// Called instead if an exclusive fill has verified the blob, and has stored no new replica.
+    /// Called instead of `committed` if an exclusive fill has verified the blob but stored no new replica.
     fn delivered(&self, repository: &Repository, digest: &Digest);
 }
 
@@ -134,7 +135,7 @@ pub(crate) struct FillPlan {
     pub size_bytes: Option<u64>,
     pub sources: Box<dyn SourcePlan>,
     pub sharing: Sharing,
-    /// `false` if a new fill only streams the blob.
+    /// Whether a new fill stores the blob. If not, it only streams the blob to its readers.
     pub may_store: bool,
 }
 
@@ -255,7 +256,8 @@ impl Fills {
         let mut flights = self.shared.lock();
         let repository = Some(plan.repository.clone());
         let exclusive = FillKey::exclusive(digest, &plan.repository);
-        // The repository's proof may be known a moment before its exclusive fill has stored the blob.
+        // A repository can count as having the blob, and so send a shared plan, a moment before its exclusive fill has
+        // stored the blob. The request then joins that exclusive fill.
         let has_exclusive = flights.get(&exclusive).is_some_and(|flight| !flight.is_failed());
         let key = match plan.sharing {
             Sharing::Shared if !has_exclusive => FillKey::shared(digest),
@@ -326,7 +328,7 @@ impl Fills {
         self.shared.slots.n_queued()
     }
 
-    /// Waits until this node has CPU time for another first pull.
+    /// Waits until this node has CPU time for another pull of an image that is not cached.
     pub(crate) async fn admit(&self) {
         self.shared.admission.wait().await;
     }
@@ -375,7 +377,8 @@ fn too_many_fills() -> PullError {
     PullError::unavailable("too many fills")
 }
 
-/// Like a failure of the source, this sends a proxy to the source registry, and not into the queue of the next node.
+/// Returns the error for a fill that has waited too long for a slot. It looks like a failure of the source, so that a
+/// proxy turns to the source registry instead of queueing at the next cache node.
 fn queued_too_long() -> PullError {
     PullError::Unavailable {
         why: "the download has waited too long for other downloads".to_owned(),

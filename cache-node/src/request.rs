@@ -21,7 +21,7 @@ pub(crate) struct RequestScope {
     urgency: Urgency,
     /// Whether the request is made to learn what the source itself says.
     is_check: bool,
-    /// Whether the client is one of the shared port, to which no other transfer yields.
+    /// Whether the request came through the shared port. Other transfers are not slowed down for such a client.
     pub is_shared: bool,
 }
 
@@ -56,7 +56,8 @@ impl RequestScope {
         Self { urgency, ..self }
     }
 
-    /// Returns the scope for a request that does not wait for the source unless the content is cached.
+    /// Returns the scope for a request that fails immediately if the content is not cached, instead of waiting for the
+    /// source.
     pub(crate) fn cached_only(self) -> Self {
         let urgency = Urgency::CachedOnly;
         Self { urgency, ..self }
@@ -86,7 +87,8 @@ impl RequestScope {
         self.urgency != Urgency::Background
     }
 
-    /// Whether a miss begins a first pull: no other node has admitted it, and no cached answer would replace a late one.
+    /// Whether a miss begins the first pull of an image, and so has to wait for admission. That is not the case if
+    /// another cache node has already admitted the request, or if a cached answer can replace a late one.
     pub(crate) fn begins_first_pull(&self) -> bool {
         !self.is_from_cache_node() && self.urgency == Urgency::Needed
     }
@@ -165,7 +167,8 @@ impl RequestScope {
         }
     }
 
-    /// Returns the scope behind the shared port, which limits the wait itself.
+    /// Returns the scope for a request on the shared port. That port applies its own timeout for clients with a next
+    /// host.
     pub(crate) fn on_shared_port(self) -> Self {
         Self {
             has_next_host: false,

@@ -46,11 +46,12 @@ pub(crate) struct Sources {
     health: Arc<Mutex<SourceHealth>>,
     last_answers: Arc<LastAnswers>,
     downloads: Arc<Downloads>,
-    /// The checks of `kuik check`, each with whether it has outlasted a call.
+    /// The checks of `kuik check`. The flag says whether a check has outlasted the call that started it.
     pub(crate) checks: Coalescer<ImageReference, (Result<SourceCheck, PullError>, bool)>,
-    /// Whether an only copy that clients pull is still lost.
+    /// The checks of only copies that clients pull. The result is whether the registry still lacks the image.
     pub(crate) rechecks: Coalescer<ImageReference, bool>,
-    /// The searches for a tag where its repository has moved to, by the image that the tag serves.
+    /// The lookups of a tag at the mirror to which its repository has moved. The digest in the key is the image that
+    /// the tag serves.
     pub(crate) successors: Coalescer<(Repository, Tag, Digest), Option<RawManifest>>,
     /// The last part of the key is whether a mirror may answer.
     tag_heads: Coalescer<(Repository, Tag, bool), HeadResult>,

@@ -1,7 +1,9 @@
-//! Starts first pulls only as fast as this node has CPU time for them, so that cached pulls do not queue behind hundreds.
+//! Starts first pulls, which are pulls of images that are not cached, only as fast as this node has CPU time for them.
+//! Otherwise pulls of cached images would queue behind hundreds of them.
 //!
-//! One pull at a time sends an empty task through the threads of the fills, which have the lowest priority. That takes
-//! microseconds on an idle node, and as long as the queues of its threads on a busy node. It never waits for I/O.
+//! One pull at a time spawns an empty task on the threads of the fills, which have the lowest priority, and waits until
+//! it has run. That takes microseconds on an idle node. On a busy node it takes until the tasks queued before it have
+//! run. It never waits for I/O.
 
 use daemon::task::TaskSet;
 use tokio::sync::{Semaphore, oneshot};

@@ -1,4 +1,5 @@
-//! Remembers which repositories have delivered which blobs, until the replicated state records these proofs.
+//! Remembers for which repositories the source registry has delivered which blobs. A delivery proves that the
+//! repository has the blob, and is kept here until the replicated state records that proof.
 
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,8 +1,12 @@
-//! The download from one source: a response with the whole rest of the blob, and the [`Ranges`] beside it.
+//! The download from one source. It consists of the *main response*, which has everything from an offset to the blob's
+//! end, and the [`Ranges`] that run in parallel to it.
 //!
-//! If that response hangs and another client arrives, the rest is requested again, and the response that delivers first is
-//! kept ([`SharedWait`]). A response that ranges have overtaken stays open, unread, until a standby replaces it. If the ranges
-//! end, it competes with a new request in the same way, so the blob can arrive even if the source accepts no further request.
+//! If the main response hangs and another client arrives, the rest is requested again, and the response that delivers
+//! first is kept ([`SharedWait`]).
+//!
+//! If ranges overtake the main response, it stays open but is not read, until a *standby* replaces it: the response to
+//! a range request that asked for everything up to the blob's end. If the ranges end before that, the overtaken
+//! response races a new request. So the blob can arrive even if the source accepts no further request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +29,7 @@ use crate::error::PullError;
 
 /// The pauses between the attempts to replace an overtaken response.
 const REPLACE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
-/// After this silence, a standby competes with a new request, which can also turn to a mirror.
+/// If a standby sends nothing for this long, a new request races it. Unlike a standby, that request can go to a mirror.
 const STANDBY_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The bytes that one source sends to a fill.
@@ -38,7 +42,7 @@ pub(super) struct Download<'a> {
     uncounted_bytes: u64,
 }
 
-/// The request for the whole rest of the blob.
+/// The main request, for everything from an offset to the blob's end.
 struct Rest<'a> {
     source: &'a dyn Source,
     flight: &'a Flight,
@@ -53,7 +57,8 @@ struct Rest<'a> {
 pub(super) enum Received {
     /// The headers, with the length of the complete blob if the source reports it.
     Headers(Option<u64>),
-    /// The next bytes; empty at the end. If this response replaced another response, also the length that it reports.
+    /// The next bytes; empty at the end. If they come from a response that has replaced the previous one, the second
+    /// field is the blob's length as the new response reports it.
     Batch(Vec<Bytes>, Option<u64>),
     /// The next bytes, which a range has written to the blob's file.
     Written(Bytes),
@@ -108,7 +113,8 @@ impl<'a> Download<'a> {
                 self.rest.response = Some(standby);
                 continue;
             }
-            // Large batches would leave each of many throttled downloads silent for long.
+            // Throttled downloads share one rate. With large batches, each of many downloads would be silent for a long
+            // time between two batches.
             let buffers = if self.ranges.is_throttled() {
                 Buffers::SMALL
             } else {
@@ -140,10 +146,12 @@ impl<'a> Download<'a> {
 }
 
 impl Rest<'_> {
-    /// Returns `None` if an overtaken response or a standby has ended: a source may close a connection that is not read.
+    /// Returns the next part of the main response. Returns `None` instead of an error if an overtaken response or a
+    /// standby has failed, because a source may close a connection that is not being read.
     async fn next(&mut self, buffers: Buffers, is_overtaken: bool) -> Result<Option<Received>, PullError> {
         let (source, flight, limits) = (self.source, self.flight, self.limits);
-        // The short timeouts of other sources would expire while their response is not read.
+        // Sources that do not wait for a registry have short timeouts, which would expire while their response is not
+        // read. So such a response is closed, and requested again.
         if is_overtaken && !source.may_wait_for_registry() {
             self.response = None;
             return Ok(None);
@@ -182,7 +190,8 @@ impl Rest<'_> {
     }
 }
 
-/// Waits until the source may get another download. A client does not wait, since a direct pull would start one too.
+/// Waits until the source's gate admits another download. A download that a client waits for is admitted immediately,
+/// since a direct pull would open a connection too.
 async fn enter(gate: &Gate, source: &dyn Source, flight: &Flight) -> Pass {
     let mut readers = flight.reader_changes();
     let for_client = async {

@@ -66,7 +66,8 @@ impl Flight {
         self.readers_changed.subscribe()
     }
 
-    /// Changes whenever a reader begins to wait for the blob. A reader that only starts the fill does not.
+    /// Returns a receiver that is notified whenever a reader begins to wait for the blob's first byte. A reader that
+    /// only starts the fill does not count.
     pub(super) fn client_arrivals(&self) -> watch::Receiver<()> {
         self.client_arrived.subscribe()
     }
@@ -324,7 +325,7 @@ impl Flight {
         self.readers_changed.send_replace(());
     }
 
-    /// Returns what is notified whenever the reader may be able to continue.
+    /// Returns the `Notify` that fires whenever this reader may be able to continue.
     pub(super) fn wakeup(&self, reader: u64) -> Arc<Notify> {
         let state = self.lock();
         let position = state.readers.get(&reader);

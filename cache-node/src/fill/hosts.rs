@@ -1,4 +1,5 @@
-//! What the fills of this node share for each source registry: its bandwidth, and whether its ranges are right.
+//! The state that all fills of this node share for each source registry: its bandwidth, and whether it has sent wrong
+//! bytes in ranges.
 
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,8 +15,8 @@ use super::Bandwidth;
 const HOSTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 /// The burst allowance of background downloads. It only makes up for late timers.
 const SAVED_MAX: Duration = Duration::from_millis(100);
-/// How long the ranges of a registry stay out of the fills, after a blob from ranges had wrong bytes. If its ranges are
-/// always wrong, each new attempt fails a pull.
+/// How long fills use no parallel ranges from a registry, after a blob that was assembled from its ranges did not match
+/// its digest. The time is long because each new attempt fails a pull if the registry's ranges are always wrong.
 const DISTRUSTED_FOR: Duration = Duration::from_hours(24);
 
 pub(super) struct Hosts(Mutex<LruCache<SourceHost, Arc<Host>>>);
@@ -33,7 +34,7 @@ impl Default for Hosts {
 }
 
 impl Hosts {
-    /// Returns the state of a registry. Other sources have no name, and share nothing.
+    /// Returns the state of a registry. A source that is not a registry has no `name`, and gets a new state of its own.
     pub(super) fn get(&self, name: Option<&SourceHost>) -> Arc<Host> {
         let Some(name) = name else { return Arc::default() };
         let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,11 +1,14 @@
-//! Fetches ranges of a blob in parallel, ahead of the response that has the whole rest (ADR 47).
+//! Fetches ranges of a blob in parallel, ahead of the main response, which has everything up to the blob's end (ADR
+//! 47).
 //!
-//! Each range is written to its place in the blob's file, so it needs little memory, and any reader can have it. The ranges
-//! that clients wait for start first. Further ranges are read ahead as long as more connections raise the rate. No failure
-//! of a range fails the fill: another range or the response delivers the missing bytes.
+//! Each range is written to its place in the blob's file, so it needs little memory, and any reader can read it there.
+//! The ranges that clients wait for start first. Further ranges are read ahead as long as more connections raise the
+//! rate. No failure of a range fails the fill: another range or the main response delivers the missing bytes.
 //!
-//! A registry may refuse all new requests from any moment on, which a direct pull would survive. So some ranges request the
-//! whole rest, and stay open as standbys: one of them is always close enough to continue before any reader times out.
+//! A registry may start to refuse all new requests at any moment. A direct pull would survive that, because it needs
+//! only the response that it already has. So some ranges request everything up to the blob's end, and their responses
+//! stay open as *standbys*. One standby is always close enough to the next missing byte to reach it before any reader
+//! times out.
 
 mod coverage;
 mod forwarder;
@@ -35,21 +38,24 @@ pub(super) use self::transfer::init_metrics;
 const LARGE_BYTES_MIN: u64 = 16 << 20;
 /// A rate is measured over at least this many bytes.
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
-/// The least bytes of both a measurement and a range of an object, which arrives in whole checked chunks of 1 MiB.
+/// For the object store, the minimum length of a range and the minimum number of bytes over which a rate is measured.
+/// It is higher than for a registry, because an object's bytes arrive in whole verified chunks of 1 MiB.
 const OBJECT_BYTES_MIN: u64 = 4 << 20;
-/// Just enough for one measurement: no other cache node has these bytes if this node fails.
+/// Minimum length of a read-ahead range, just enough for one measurement of the rate. It is small because no other
+/// cache node has these bytes, so they are lost if this node fails.
 const READ_AHEAD_BYTES_MIN: u64 = 768 << 10;
 /// Read-ahead divides a blob from a registry into this many ranges, unless they would exceed [`RANGE_BYTES_MAX`].
 const REGISTRY_RANGES: u64 = 12;
 /// How often the ranges are checked while any run or are wanted.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// A longer wait for the first response has other causes than the distance, and says nothing about further requests.
+/// Upper limit for the estimate of a source's latency. If the first response took longer, the cause was not the network
+/// distance, and further requests need not take as long.
 const LATENCY_MAX: Duration = Duration::from_secs(1);
 /// The shortest time without progress after which a range is requested again. It doubles with each failure.
 const STALL_MIN: Duration = Duration::from_secs(1);
 /// A range also counts as stalled if it is this many times slower than its share of a full link.
 const STALL_SLOWDOWN: f64 = 8.0;
-/// This many broken ranges count as a refusal. Each complete range makes up for one.
+/// This many broken ranges count as a refusal. Each complete range lowers the count by one.
 const FAILURES_MAX: u32 = 3;
 /// After a refusal, the source gets no range at all for this long.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
@@ -61,9 +67,9 @@ pub(super) enum NextFrom {
     Disk,
     /// A range is about to write it.
     Range,
-    /// The response with the whole rest.
+    /// The main response.
     Response,
-    /// That response is so far behind that a new request is faster.
+    /// A new request, because the main response is so far behind that a new one is faster.
     NewResponse,
 }
 
@@ -76,14 +82,14 @@ pub(super) struct Ranges<'a> {
     permits: Permits,
     transfers: Vec<Transfer>,
     standbys: Vec<Standby>,
-    /// The next byte of the response with the whole rest.
+    /// The offset of the main response's next byte.
     response_at: u64,
     parallelism: Parallelism,
     speed: Speed,
     failures: Failures,
 }
 
-/// What the response has shown of the source.
+/// The speed of the source, as measured during this download.
 #[derive(Default)]
 struct Speed {
     latency: Duration,
@@ -134,7 +140,7 @@ impl<'a> Ranges<'a> {
         self.source.download_limits().background_bytes_per_second.is_some() && !self.flight.has_client()
     }
 
-    /// Returns a standby that the fill has reached. It replaces the response with the whole rest, which is further behind.
+    /// Returns a standby whose position the fill has reached. It replaces the main response, which is further behind.
     pub(super) fn take_standby(&mut self) -> Option<SourceResponse<'a>> {
         let Standby { response, progress, .. } = self.standbys.swap_remove(self.reached_standby()?);
         Some(SourceResponse::of_standby(self.source, response, progress, self.limits))
@@ -145,7 +151,8 @@ impl<'a> Ranges<'a> {
         self.standbys.iter().position(is_reached)
     }
 
-    /// Keeps the ranges going until the next byte no longer comes `from` there, or a standby is reached. Cancel safe.
+    /// Keeps the ranges running until the fill's next byte comes from somewhere other than `from`, or until the fill
+    /// reaches a standby. Cancel safe.
     pub(super) async fn run_while(&mut self, from: NextFrom, response: Option<Progress>) {
         loop {
             let is_active = !self.transfers.is_empty() || !self.flight.wanted().is_empty();
@@ -167,7 +174,8 @@ impl<'a> Ranges<'a> {
         };
         let now = Instant::now();
         self.speed.latency = response.latency.min(LATENCY_MAX);
-        // In this order, no range has ended and no reader has read beyond the extents.
+        // Ended ranges and the readers' positions are collected before the extents are read. So the extents include
+        // every byte that an ended range has written or a reader has read.
         self.collect_ended(now);
         self.response_at = response.next;
         self.standbys.retain(|standby| standby.progress.next > response.next);
@@ -176,7 +184,7 @@ impl<'a> Ranges<'a> {
         let extents = sparse.as_ref().map(|sparse| sparse.extents()).unwrap_or_default();
         let mut coverage = Coverage::new(total, self.flight.received_bytes(), extents);
         if !wanted.is_empty() {
-            // A range that was cancelled during a write has not announced its last bytes.
+            // A range that was cancelled during a write has not woken the readers of its last bytes.
             self.flight.wake_readers(|next| coverage.first_missing(next) > next);
         }
         let is_overtaken =
@@ -193,7 +201,8 @@ impl<'a> Ranges<'a> {
         coverage.next_from()
     }
 
-    /// Ends one range of the read-ahead if other pulls need its connection. Future standbys and near ranges go last.
+    /// Ends one read-ahead range if other pulls need its connection. It chooses the range that is furthest ahead, and
+    /// spares ranges that will become standbys as long as there are others.
     fn make_way(&mut self) {
         let ahead = self
             .transfers
@@ -268,7 +277,9 @@ impl<'a> Ranges<'a> {
         }
     }
 
-    /// Registries count requests, so a blob has few ranges. Only the first range is short, since it may gain nothing.
+    /// Returns the length of the next read-ahead range. Registries count requests against their limits, so a blob is
+    /// divided into few, long ranges. Only the first range is short, because it tests whether a second connection helps
+    /// at all.
     fn read_ahead_bytes(&self, coverage: &Coverage) -> u64 {
         let efficient = (6.0 * self.speed.latency.as_secs_f64() * self.speed.bytes_per_second) as u64;
         let share = match self.source.name() {
@@ -299,7 +310,8 @@ impl<'a> Ranges<'a> {
         Some(())
     }
 
-    /// Whether no open response could skip to `offset` within half of the readers' timeout.
+    /// Whether a standby is needed at `offset`: no open response could get there, by reading and discarding bytes,
+    /// within half of the readers' timeout.
     fn needs_standby_at(&self, offset: u64, coverage: &Coverage) -> bool {
         let rate = self.speed.bytes_per_second.max(self.speed.standby_bytes_per_second);
         let skipped_max = (rate * self.limits.no_progress.as_secs_f64() / 2.0) as u64;
@@ -347,7 +359,8 @@ impl<'a> Ranges<'a> {
         let bytes_min = (share * timeout.as_secs_f64() / STALL_SLOWDOWN) as u64;
         for mut transfer in std::mem::take(&mut self.transfers) {
             let next = coverage.rest_of(&transfer.range).start;
-            // Some sources are slow to begin. As long as that delays only the range's clients, they wait as in a direct pull.
+            // Some sources are slow to send the first byte of a range. As long as that delays only the clients of this
+            // range, and not the fill, the range gets the full timeout, as in a direct pull.
             let may_begin_late = transfer.is_wanted && next == transfer.range.start && next > coverage.first_missing(0);
             let timeout = if may_begin_late {
                 self.limits.no_progress

@@ -69,8 +69,8 @@ impl FillReader {
         stream::try_unfold(self.cursor(start, end), Cursor::step).boxed()
     }
 
-    /// Streams a range. For a client, the fill fetches it before the bytes in front of it, and it is not verified: it has
-    /// no digest of its own (ADR 4).
+    /// Streams a range. If a client waits for it, the fill fetches the range ahead of the bytes that precede it. Such a
+    /// range is not verified, because it has no digest of its own (ADR 4).
     pub(crate) fn read_range(self, range: Range<u64>) -> FillStream {
         if !self.is_client || range.start == 0 {
             return self.read(range.start, Some(range.end));

@@ -27,7 +27,7 @@ pub(super) struct SourceResponse<'a> {
     /// Length of the complete blob, as reported by the source.
     pub(super) total: Option<u64>,
     pub(super) progress: Progress,
-    /// Whether it began as a range, which has neither retries nor mirrors.
+    /// Whether the response began as a range request, which is neither retried nor sent to a mirror.
     pub(super) is_standby: bool,
 }
 

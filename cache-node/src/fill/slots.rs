@@ -3,8 +3,8 @@
 //! Guarantees:
 //! - Each [`Class`] leaves some slots to the higher classes. So cached blobs never wait for downloads. And a fill only
 //!   waits for fills of a higher class on other nodes, so the queues of two nodes cannot block each other.
-//! - The fills that wait for the first byte of one registry leave as many slots free as they take. So a registry that
-//!   hangs does not block the other registries.
+//! - The fills that are waiting for their first byte from the same registry leave at least as many slots free as they
+//!   occupy. So a registry that hangs does not block the other registries.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -107,8 +107,8 @@ impl Slots {
         Some(Slot { slots, id, has_turn })
     }
 
-    /// Takes a slot for one more connection of a running fill. It leaves an eighth of the slots to new fills, or three
-    /// quarters unless a client needs the connection.
+    /// Takes a slot for one more connection of a running fill. If a client needs the connection, an eighth of the slots
+    /// must stay free for new fills. Otherwise three quarters must stay free.
     pub(super) fn try_take(&self, class: Class, is_needed: bool) -> Option<Slot> {
         let (sender, has_turn) = watch::channel(false);
         let fill = Fill {

@@ -1,4 +1,4 @@
-//! Ports of a fill: a source of its bytes, and a plan that selects the next source.
+//! The traits through which a fill gets its bytes: a source, and a plan that selects the next source.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -54,7 +54,8 @@ pub(crate) trait Source: Send + Sync {
         None
     }
 
-    /// Whether the source may be silent for as long as a registry. Other sources time out within seconds.
+    /// Whether the source is a registry, or a cache node that may itself be waiting for one. Such a source may be
+    /// silent for long. Other sources time out within seconds.
     fn may_wait_for_registry(&self) -> bool {
         false
     }

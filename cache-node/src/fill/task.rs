@@ -118,7 +118,8 @@ impl FillTask {
         self.shared.sink.committed(filled).await;
     }
 
-    /// Waits for a slot, as long as the fill has a reader. A proxy turns to the source registry before this wait ends.
+    /// Waits for a slot. Gives up once the fill has no reader, or after the `no_progress` timeout. A proxy turns to the
+    /// source registry before that timeout expires.
     async fn wait_for_turn(&self, slot: &Slot) -> Result<(), PullError> {
         tokio::select! {
             biased;
@@ -336,8 +337,9 @@ impl FillTask {
         Ok(())
     }
 
-    /// While the blob cannot be stored, waits for the slowest reader, for a limited time. Without readers, only
-    /// an exclusive fill of a known length continues: its proof may be all that an image lacks.
+    /// While the blob cannot be stored, waits a limited time for the slowest reader. Without readers the fill ends,
+    /// unless it is an exclusive fill of a known length. Such a fill proves that the repository has the blob, and that
+    /// proof may be all that an image lacks to be complete.
     async fn wait_for_window_space(&self) -> Result<(), PullError> {
         let may_prove = self.flight.key.only_for.is_some() && self.flight.total().is_some();
         let mut readers = self.flight.reader_changes();

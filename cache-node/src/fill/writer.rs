@@ -25,7 +25,8 @@ pub(super) enum AppendOutcome {
 }
 
 impl FillWriter {
-    /// `is_written` says that the batch was read from its place in the blob's file.
+    /// Appends the next bytes. If `is_written`, a range has already written them to the blob's file, and they were read
+    /// back from there.
     pub(super) async fn append(&mut self, batch: Vec<Bytes>, is_written: bool) -> AppendOutcome {
         match std::mem::replace(self, Self::Ended) {
             Self::Storing(mut blob) => match store(&mut *blob, batch, is_written).await {

@@ -127,7 +127,8 @@ impl Blobs {
         }
         let reader = if request.is_background_copy() {
             let (blobs, repository, digest) = (Arc::clone(self), repository.clone(), digest.clone());
-            // The slowest reader of a blob that cannot be stored delays all its readers.
+            // If the blob cannot be stored, its slowest reader delays all other readers. So a copy is slowed down in
+            // favour of clients only while the blob is being stored.
             let is_storing = move || blobs.is_storing(&repository, &digest);
             self.priority.of_copy(answer.reader, answer.digest.clone(), is_storing)
         } else if request.may_fetch() {
@@ -206,7 +207,7 @@ impl Blobs {
         };
         let fill = self.fetch((repository, digest), recorded, None, request)?;
         let answer = answer::of_fill(fill, digest, source, request).await?;
-        // A repository claims the blob that its source has begun to send.
+        // The source registry of this repository has begun to send the blob, which shows that the repository has it.
         if self
             .fill_status(digest)
             .is_some_and(|fill| fill.repository.as_ref() == Some(repository))
@@ -265,7 +266,8 @@ impl Blobs {
         Ok(size.or(self.recorded(digest)?.cached_size))
     }
 
-    /// Charges a download of this node to a client of another node. Returns `false` if there is none left to charge.
+    /// Counts a request that a client sent to another node as the miss that caused this node's download. Returns
+    /// `false` if this node has no recent download of the blob, or if earlier requests already account for it.
     pub(crate) fn charge_download(&self, digest: &Digest, portion: Portion) -> bool {
         self.parts.sources.downloads().charge(digest, portion) == Some(Downloader::ThisNode)
     }
@@ -275,7 +277,7 @@ impl Blobs {
         self.parts.fills.status()
     }
 
-    /// Waits until this node has CPU time for another first pull.
+    /// Waits until this node has CPU time for another pull of an image that is not cached.
     pub(crate) async fn admit_first_pull(&self) {
         self.parts.fills.admit().await;
     }
@@ -348,7 +350,8 @@ impl Blobs {
             source_registry: request.may_ask_source(),
             sharing: Sharing::Shared,
         };
-        // An extra replica reserves its space at once. Without spare space, the blob is only forwarded.
+        // If this node is not one of the blob's replica nodes, storing the blob creates an extra replica. Its space is
+        // reserved immediately. Without spare space, the blob is only forwarded.
         let is_extra = request.has_client()
             && !self.fill_status(digest).is_some_and(|fill| fill.is_storing)
             && !self.parts.peers.view().is_replica_node(digest);
@@ -383,8 +386,9 @@ impl Blobs {
         self.attach(plan)
     }
 
-    /// Limits the announcements of a fill that an announcement may have caused. Otherwise the nodes would keep restarting each
-    /// other's fills while the source breaks off a blob.
+    /// Returns the announcer for a fill. If another node's announcement may have caused the fill, the announcer skips
+    /// blobs that it has announced recently. Otherwise the nodes would keep restarting each other's fills while the
+    /// source breaks off a blob.
     fn announcer_for(&self, digest: &Digest, request: RequestScope) -> Announcer {
         let is_owner = self.parts.peers.view().downloads_itself(digest.as_str());
         if request.has_client() || (is_owner && !request.is_from_cache_node()) {
@@ -413,7 +417,7 @@ impl Blobs {
         })
     }
 
-    /// Plans a fetch without the object store, a rate limit and announcements.
+    /// Plans a fetch that does not use the object store, has no rate limit and is not announced.
     fn plan(
         &self,
         repository: &Repository,

@@ -1,7 +1,8 @@
 //! Lists the tags of a repository as the source has them.
 //!
-//! A client that chooses a version takes any list for the whole list. So the cached tags are listed only if the source
-//! has lost the repository, or if it is down: it neither lists the tags nor resolves a cached tag.
+//! A client that chooses a version from the list assumes that the list is complete. So the cached tags are listed only
+//! if the source has lost the repository, or if it is down, which means that it neither lists the tags nor resolves a
+//! cached tag.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::request::Urgency;
 use crate::sources::Sources;
 use crate::sources::health::{Health, Query};
 
-/// How long a source may be silent about a list, and then about a cached tag, before it counts as down.
+/// How long to wait for the source's list, and then for its answer about a cached tag, before the source counts as
+/// down.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Number of cached tags in a page if the client requests no limit.
 const PAGE_DEFAULT: usize = 1000;

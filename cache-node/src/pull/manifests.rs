@@ -35,8 +35,8 @@ const MEMORY_MANIFESTS_MAX: NonZeroUsize = NonZeroUsize::new(512).expect("512 is
 const MEMORY_MANIFEST_BYTES_MAX: usize = 64 << 10;
 /// How often a manifest that is served from memory is looked up in the state. It may not be recorded yet, or not any more.
 const RECORD_CHECK_EVERY: Duration = Duration::from_secs(10);
-/// The same if the state has changed since the last lookup. A GC run may have deleted the manifest, and this pull may be
-/// the only one that would cache it again.
+/// The interval that applies instead if the state has changed since the last lookup. A GC run may have deleted the
+/// manifest, and this pull may be the only one that would cache it again.
 const RECORD_CHECK_AFTER_CHANGES: Duration = Duration::from_millis(100);
 
 /// A manifest, and where this request found it.

@@ -1,4 +1,5 @@
-//! Asks source registries whether they still provide images, and records of which images the cache has the only copy.
+//! Asks source registries whether they still provide images, and records which images are *only copies*: cached images
+//! that their registry no longer has, or denies access to.
 //!
 //! A check here sends one `HEAD` request for the image and one for each of its cached platforms and blobs, and another
 //! request to tell a refusal from an outage. It stores nothing and moves no tag, so it cannot change what pods get.
@@ -32,7 +33,7 @@ use crate::sources::{CHECK_URGENCY, Sources};
 
 /// Maximum number of images in one call.
 pub(crate) const IMAGES_MAX: usize = 32;
-/// A call ends within the half minute that a command waits.
+/// Timeout of one call. It is below the 30 s for which a `kuik` command waits for the response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long the result of a check that has outlasted its call is kept for the command's next call.
 const KEPT_FOR_NEXT_CALL: Duration = Duration::from_secs(3);
@@ -99,8 +100,8 @@ impl SourceChecks {
         try_join_all(images.into_iter().map(check)).await
     }
 
-    /// A parent cache keeps an image while its own source is silent. That is enough for an eviction here, but does not
-    /// tell the user what the source has.
+    /// Checks an image, but does not take a parent cache's word for it. A parent cache keeps serving an image while its
+    /// own source is down. That is enough to allow an eviction here, but does not tell the user what the source has.
     async fn check_at_origin(&self, image: ImageReference) -> Result<SourceCheck, ReadError> {
         let mut check = self.check(image.clone()).await?;
         if let Some(tag) = &image.normalized().tag
@@ -132,9 +133,9 @@ impl SourceChecks {
             .unwrap_or_else(|_| Err(too_slow(repository)))
     }
 
-    /// Downloads the manifest that `image` serves, which a registry records as a pull. Harbor, for example, can delete the
-    /// images that nobody has pulled for some days, and it records no `HEAD` request. A registry with a quota of pulls gets
-    /// no request.
+    /// Downloads the manifest that `image` serves, so that the registry records a pull. Harbor, for example, can delete
+    /// images that nobody has pulled for some days, and does not count a `HEAD` request as a pull. A registry with a
+    /// quota of pulls gets no request.
     ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
@@ -153,8 +154,9 @@ impl SourceChecks {
         Ok(())
     }
 
-    /// Checks an image with its cached platforms and blobs. For a frozen tag, that is the digest at which the tag is frozen. A tag
-    /// with a cool-down also needs the digest that it serves.
+    /// Checks that the registry has an image with its cached platforms and blobs. For a frozen tag, the image is the
+    /// digest at which the tag is frozen. For a tag with a cool-down, the registry must also have the digest that the
+    /// tag still serves.
     ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
@@ -241,7 +243,8 @@ impl SourceChecks {
                 .await
         };
         match cached.await {
-            // Many registries delete the build that a tag has left. That is no loss if pulls get the new one.
+            // Many registries delete the old image once a tag has moved. That is no loss if pulls can get the new
+            // image.
             Err(PullError::NotFound | PullError::Denied(_)) if moved_from.is_some() && !parts.has_cool_down => {
                 self.check_new_image(repository, &digest, parts).await?;
             }
@@ -311,7 +314,8 @@ impl SourceChecks {
         });
     }
 
-    /// Returns the change that an answer of the source registry calls for. Most errors say nothing about the image.
+    /// Returns the change to the image's record as an only copy that follows from an answer of the source registry, if
+    /// any. Most errors say nothing about the image.
     fn news(&self, image: &ImageReference, error: Option<&PullError>) -> Option<NoteOnlyCopy> {
         let reason = match error {
             None => None,

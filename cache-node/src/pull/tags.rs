@@ -154,7 +154,8 @@ impl Tags {
         }
     }
 
-    /// Returns how much longer this node gives `answer` without a new check, if another cache node has asked for it.
+    /// Returns for how much longer this node would give the same `answer` without a new check. Only another cache node
+    /// is told, and only if the answer is not stale.
     pub(crate) fn fresh_for(
         &self,
         (repository, tag): (&Repository, &Tag),
@@ -217,7 +218,7 @@ impl Tags {
             repository,
             tag,
             settings: &settings,
-            // Every result is recorded, as for tags that are seldom pulled.
+            // With this policy every result is recorded, as it is for tags that are checked only from time to time.
             policy: Freshness::After(Duration::ZERO),
             request: RequestScope::background_at_source(),
         };

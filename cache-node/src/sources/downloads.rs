@@ -1,8 +1,9 @@
-//! Recent downloads from source registries, until a client has requested them.
+//! Remembers recent downloads from source registries, to decide which client request counts as the cache miss.
 //!
-//! Most downloads begin before a client asks: a manifest starts the fills of all its blobs. So where an answer came
-//! from does not tell whether the cache saved a download. Instead each download is charged to the first client that
-//! requests its content, and that request is the miss. The node that downloaded decides who is first.
+//! Most downloads begin before a client asks for them, because a manifest starts the fills of all its blobs. So the
+//! origin of an answer does not tell whether the cache saved a download. Instead, each download is *charged* to the
+//! first client that requests its content, and that request counts as the miss. The node that made the download decides
+//! which client is first.
 
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroUsize;
@@ -62,7 +63,8 @@ impl Downloads {
         self.lock().put(self.hasher.hash_one(digest), download);
     }
 
-    /// Charges a download to a request. Returns `None` if there is none, or earlier requests have paid for it.
+    /// Charges a download to a request. Returns `None` if there is no recent download, or if it has been charged in
+    /// full to earlier requests.
     ///
     /// Ranges are charged until they add up to the whole content. `HEAD` is charged only as the very first request, and
     /// leaves the bytes to the `GET` that follows.

@@ -18,7 +18,7 @@ pub(crate) struct PublicContentOnly {
 }
 
 impl PublicContentOnly {
-    /// The metrics recorder must be installed by now.
+    /// Creates the policy and registers its counters, so the metrics recorder must already be installed.
     pub(crate) fn new(metadata: MetaHandle, has_rule: impl Fn(&Repository) -> bool + Send + Sync + 'static) -> Self {
         for outcome in MirrorOutcome::ALL {
             requests(outcome).increment(0);

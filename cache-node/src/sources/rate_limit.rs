@@ -1,5 +1,5 @@
-//! Divides the limits of a source: background requests wait at its [`Gate`], and leave a reserve of its quota of pulls to
-//! clients that wait.
+//! Shares a source's rate limits between clients and background work. Background requests wait at the source's
+//! [`Gate`], and leave a reserve of its quota of pulls to waiting clients.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const RESERVE_MIN: u64 = 20;
 /// A check gives up if a registry asks for a longer pause, or refuses the same request this often.
 const CHECK_PAUSE_MAX: Duration = Duration::from_mins(2);
 const CHECK_ATTEMPTS_MAX: u32 = 3;
-/// The pause before another attempt, if the source has asked for none that still lasts.
+/// The pause before another attempt, if the source has requested no pause or that pause is already over.
 const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 impl Sources {
@@ -54,7 +54,8 @@ impl Sources {
         self.leaves_reserve(repository, None) && !self.gate_for(repository, None).has_rate_limit()
     }
 
-    /// Whether the manifest `digest` may be fetched although most clients never need it. That leaves half of a quota.
+    /// Whether the manifest `digest` may be fetched although most clients never need it. Such fetches stop once half of
+    /// the source's quota is used.
     pub(crate) fn has_spare_pulls(&self, repository: &Repository, digest: &Digest) -> bool {
         let budget = self.client.budget(repository);
         let counts = budget.limit().zip(budget.remaining(Instant::now()));
@@ -145,7 +146,8 @@ impl Sources {
         urgency != Urgency::Background || self.leaves_reserve(repository, Some(digest))
     }
 
-    /// Whether the manifest `digest`, or that of a tag, can come from somewhere without the reserve.
+    /// Whether the manifest `digest`, or that of a tag, can be fetched without using the part of the quota that is
+    /// reserved for waiting clients.
     pub(crate) fn leaves_reserve(&self, repository: &Repository, digest: Option<&Digest>) -> bool {
         self.allows_manifest(repository, Urgency::Background) || self.bypasses_source(repository, digest)
     }

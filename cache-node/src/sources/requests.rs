@@ -18,7 +18,8 @@ use crate::request::Urgency;
 
 /// How long the result of a tag check is served to later callers.
 pub(crate) const TAG_CHECK_TTL: Duration = Duration::from_secs(1);
-/// The client does not repeat the request of a check after a 429: the check waits for its next turn at the gate.
+/// The urgency of a check's requests. With it, the registry client does not retry after a 429, and the check waits for
+/// its next turn at the gate instead.
 pub(crate) const CHECK_URGENCY: Urgency = Urgency::Fresher;
 /// How long a "not found" is served to later callers. It is short, because the image may be pushed at any time.
 const NOT_FOUND_TTL: Duration = Duration::from_secs(1);
@@ -144,8 +145,8 @@ impl Sources {
         });
     }
 
-    /// Tells the parent cache in the background that `tag` has a new image. It hears of each image only once in a while,
-    /// even in a loop of parents.
+    /// Tells the parent cache in the background that `tag` has a new image. The same image is announced at most once
+    /// per `AT_MIRROR_TTL`, so announcements do not circle in a loop of parent caches.
     pub(crate) fn announce_tag(
         self: &Arc<Self>,
         (repository, tag): (&Repository, &Tag),
@@ -216,7 +217,8 @@ impl Sources {
         urgency: Urgency,
     ) -> Result<RawManifest, PullError> {
         let (client, health) = (self.mirrored_client_for(urgency), Arc::clone(&self.health));
-        // Only a parent may answer now. A pull must not share that limit, so this request is not coalesced.
+        // The source's remaining quota is reserved for pulls, so only a parent cache may answer. The request is not
+        // coalesced, because a pull that joined it would be subject to the same restriction.
         if !self.allows_manifest(repository, urgency) && !self.is_limiting(repository) {
             let raw = Box::pin(client.parent_manifest(repository, digest)).await;
             return raw.ok_or_else(|| PullError::reserved_for_pulls(&repository.host));
@@ -389,7 +391,7 @@ async fn within<T>(
     }
 }
 
-/// How long an error is served to later callers: only "not found" is.
+/// Returns how long an error is served to later callers. Only "not found" is cached.
 fn error_ttl<T>(result: &Result<T, UpstreamError>) -> Duration {
     match result {
         Err(UpstreamError::NotFound { .. }) => NOT_FOUND_TTL,

@@ -20,7 +20,7 @@ use crate::fill::{FillPlan, SourceName};
 
 /// Bytes at the end of a blob that no reader gets before the digest is verified.
 pub(in crate::fill) const TAIL_BYTES: u64 = 64 << 10;
-/// Limit of plans to try after the first one fails. More would hardly help.
+/// Maximum number of plans that wait to be tried if the current plan fails. More would hardly help.
 const PLANS_MAX: usize = 8;
 
 pub(super) struct State {
@@ -177,7 +177,8 @@ impl State {
             (self.buffers.unstored_window, slowest.max(self.stored_bytes()))
         };
         self.window.shrink(window_bytes, needed_from);
-        // The oldest piece may be larger than the window, so its read part does not count.
+        // A single piece may be larger than the window's limit and cannot be dropped in part, so only the bytes that
+        // are still needed count.
         self.window.len().min(self.window.end().saturating_sub(needed_from)) <= window_bytes
     }
 

@@ -6,7 +6,8 @@ use std::ops::Range;
 
 use super::NextFrom;
 
-/// Limit of one range. containerd requests the whole rest of a blob for each part that it needs.
+/// Maximum length of one range. A client's range may be far longer than it needs: containerd requests everything up to
+/// the blob's end for each part.
 pub(super) const RANGE_BYTES_MAX: u64 = 32 << 20;
 /// Read-ahead stays this close to the hashed bytes, so that it is likely to be read back from the page cache.
 const LEAD_BYTES_MAX: u64 = 512 << 20;
@@ -19,7 +20,7 @@ pub(super) struct Coverage {
     received_bytes: u64,
     /// The ranges that have arrived after these bytes, in ascending order. No two of them touch.
     extents: Vec<Range<u64>>,
-    /// The response with the whole rest, unless ranges have overtaken it.
+    /// The main response, unless ranges have overtaken it.
     response: Option<Incoming>,
     ranges: Vec<Incoming>,
 }
@@ -27,7 +28,7 @@ pub(super) struct Coverage {
 /// The bytes that a connection is still to deliver.
 pub(super) struct Incoming {
     pub(super) rest: Range<u64>,
-    /// This many of them arrive sooner than the response to a new request.
+    /// How many of these bytes will arrive before the response to a new request could.
     pub(super) soon_bytes: u64,
 }
 
@@ -106,7 +107,8 @@ impl Coverage {
         let after = |offset: u64| (offset + length).next_multiple_of(ALIGNMENT);
         let left_to_response = self.response.as_ref().map(|response| after(response.rest.start));
         let mut gaps = self.gaps_from(left_to_response.unwrap_or(self.received_bytes));
-        // A single range works from the blob's end. It never interrupts the response, so it costs nothing on a full link.
+        // The first range is taken from the blob's end. There it never interrupts the main response, so it costs
+        // nothing if the link turns out to be saturated already.
         if self.has_response() && self.ranges.is_empty() {
             let gap = gaps.pop()?;
             return Some(gap.end.saturating_sub(length).max(gap.start)..gap.end);
@@ -124,7 +126,7 @@ impl Coverage {
             .map_or(offset, |extent| extent.end)
     }
 
-    /// Returns what has arrived early, and what ranges are to deliver.
+    /// Returns the ranges that have arrived ahead of the fill's position, and those that are still being fetched.
     fn taken(&self) -> impl Iterator<Item = Range<u64>> {
         let incoming = self.ranges.iter().map(|range| &range.rest);
         self.extents

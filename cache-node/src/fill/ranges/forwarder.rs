@@ -1,4 +1,5 @@
-//! Passes a range on to one client, if the fill has no file to share it.
+//! Requests a range from the source and passes it straight on to one client. This is used if the fill cannot store
+//! ranges in the blob's file.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ pub(in crate::fill) struct Forwarder {
 }
 
 impl Forwarder {
-    /// Returns `None` unless the bytes come from a source registry, which may need minutes to reach a range.
+    /// Returns `None` unless the bytes come from a source registry, directly or through the blob's owner. Only such a
+    /// download may need minutes to reach the start of a range.
     pub(in crate::fill) fn new(source: &dyn Source, permits: Permits) -> Option<Self> {
         if !source.may_wait_for_registry() {
             return None;

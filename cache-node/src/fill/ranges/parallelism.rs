@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 /// Limit of one download's connections, without the ranges that clients wait for.
 pub(super) const CONNECTIONS_MAX: usize = 16;
-/// Twice as many connections stay only if the rate grows by this factor.
+/// A doubled number of connections is kept only if the rate grows by this factor.
 const GAIN_MIN: f64 = 1.3;
-/// A rate is measured for at least this time, and for three latencies, in which TCP gains speed.
+/// A rate is measured for at least this long, and for at least three times the latency, which TCP needs to gain speed.
 const MEASURED_TIME_MIN: Duration = Duration::from_millis(100);
 /// The pauses before more connections are tried again. The link may have been busy with other downloads.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));

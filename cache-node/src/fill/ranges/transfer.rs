@@ -27,7 +27,7 @@ pub(super) struct Transfer {
     /// Whether a client has requested the range.
     pub(super) is_wanted: bool,
     pub(super) requested_at: Instant,
-    /// When it last made enough progress, and its next byte then.
+    /// When the range last made enough progress, and the offset of its next byte at that time.
     progressed: (Instant, u64),
     /// Whether it has requested the whole rest of the blob, and ends with a [`Standby`].
     pub(super) is_open_ended: bool,
@@ -90,7 +90,8 @@ impl Transfer {
         self.ended.take()
     }
 
-    /// Notes that it has reached `next`. Returns for how long it has not delivered more than `n_bytes`.
+    /// Notes that the range has reached the offset `next`. Returns the time since it last advanced by more than
+    /// `n_bytes`.
     pub(super) fn time_without(&mut self, n_bytes: u64, next: u64, now: Instant) -> Duration {
         if next > self.progressed.1 + n_bytes {
             self.progressed = (now, next);
@@ -147,7 +148,8 @@ impl Parts {
         (Outcome::Complete, standby)
     }
 
-    /// Writes up to the range's end, or to bytes of another connection. Returns that offset, and what was read beyond it.
+    /// Writes bytes until the range ends, or until it meets bytes that another connection has written. Returns the
+    /// offset that it has reached, and the bytes that it has read beyond that offset.
     async fn write(&self, mut range: Range<u64>, bytes: &mut FillStream) -> Result<(u64, Bytes), PullError> {
         let mut unwritten = Bytes::new();
         while !range.is_empty()

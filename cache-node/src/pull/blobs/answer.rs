@@ -52,8 +52,8 @@ pub(super) async fn of_fill(
     if request.has_client() {
         fill.mark_as_client();
     }
-    // The length may be known earlier. But a client with another mirror to try must learn in time that this node cannot
-    // get the blob.
+    // Wait for the first byte even if the length is known earlier. A client that has another mirror to try must get an
+    // error status, not a broken body, if this node cannot get the blob.
     let size = fill.first_byte().await?;
     Ok(BlobAnswer {
         digest: digest.clone(),

@@ -108,7 +108,7 @@ impl Blobs {
         // each fill count the earlier fills.
         let _start = self.background_start.lock().unwrap_or_else(PoisonError::into_inner);
         if self.may_fill_in_background(&repository.host, digest) && !displaces() {
-            // The fill continues without its reader.
+            // The returned reader is dropped immediately, and the fill continues without it.
             let request = RequestScope::background();
             match sharing {
                 Sharing::Shared => self.fetch((repository, digest), recorded, size_bytes, request)?,
@@ -128,7 +128,8 @@ impl Blobs {
         }
         let max = limits.background_max();
         let is_from_host = |fill: &FillStatus| fill.repository.as_ref().is_some_and(|from| from.host == *host);
-        // More throttled downloads would gain nothing, and would keep other registries waiting for hours.
+        // Throttled downloads from one registry share a bandwidth. More of them would not be faster, and would keep the
+        // fills of other registries waiting for hours.
         let is_download = |fill: &&FillStatus| fill.source.is_none_or(|source| source == SourceName::Registry);
         let throttled = fills
             .iter()
@@ -183,7 +184,8 @@ impl Blobs {
             && view::images_of_blob(&state, digest).is_ok_and(|images| !images.iter().any(is_desired))
     }
 
-    /// Whether this node would download the blob, its source registry is currently rate limiting, and has no mirror.
+    /// Whether this node would download the blob itself, from a source registry that is rate limiting and has no
+    /// mirror.
     fn is_rate_limited(&self, repository: &Repository, digest: &Digest) -> bool {
         let sources = &self.parts.sources;
         self.parts.peers.view().downloads_itself(digest.as_str())
@@ -230,7 +232,8 @@ impl Blobs {
             digest: digest.clone(),
         };
         let plan = self.plan_copy(repository, digest, Some(size_bytes));
-        // The fill continues without its reader. A reader would count as a client that waits.
+        // The reader is dropped immediately, and the fill continues without it. A reader would count as a waiting
+        // client, which lifts the rate limit.
         if let Err(error) = plan.and_then(|plan| self.attach(plan.limited(limit))) {
             tracing::debug!(digest = %digest, error = one_line(&error), "blob copy not started");
             return false;

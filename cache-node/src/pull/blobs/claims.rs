@@ -99,7 +99,8 @@ impl Blobs {
         is_claimed.map_err(unreadable)
     }
 
-    /// Proposes a proof again if this node knows of the delivery, and the replicated state does not.
+    /// Proposes again the proof that `repository` has the blob, if this node has seen the source registry deliver it
+    /// but the replicated state has no record of that.
     pub(super) fn propose_lost_proof(&self, repository: &Repository, digest: &Digest) -> Result<(), PullError> {
         let state = self.parts.metadata.local();
         let is_proven = || Links::of(&state, repository)?.is_proven(digest);

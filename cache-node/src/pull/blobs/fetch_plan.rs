@@ -11,7 +11,7 @@
 //! 4. [`FetchFrom::OngoingFetch`]: other nodes, if this node is the owner and restarted recently. One of them may have
 //!    taken over a fetch while it was down.
 //! 5. [`FetchFrom::SourceRegistry`], if this node is the owner, or another node considers it the owner. This step
-//!    includes the mirrors of the source registry.
+//!    includes a parent cache, which is asked before the source registry, and the mirrors of the source registry.
 //! 6. [`FetchFrom::Store`] once more, even if it is slow, if the source registry has failed.
 //!
 //! After a failure the next source is chosen from the nodes that are up then. So if the owner dies, the next node in
@@ -197,8 +197,9 @@ impl FetchPlan {
         Some(Box::new(object.as_last_resort(error)?))
     }
 
-    /// Whether the last attempt got wrong bytes or a wrong length from a mirror, which the next attempt leaves out.
-    /// After the first bytes, the wrong length may be that of an earlier attempt.
+    /// Whether the last attempt got wrong bytes or a wrong length from a mirror. The next attempt then leaves that
+    /// mirror out. Once the fill has received bytes, the mirror is not blamed, because the expected length may have
+    /// come from an earlier attempt and be the wrong one.
     fn is_fault_of_mirror(&self, failure: &SourceFailure) -> bool {
         self.attempts.last == Some(FetchFrom::SourceRegistry)
             && matches!(failure.error, PullError::Corrupt(_))

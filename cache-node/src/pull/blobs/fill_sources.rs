@@ -129,7 +129,7 @@ impl Source for PeerSource {
             Some(copy) => copy,
             None => self.request(offset.into(), Urgency::Needed).await?,
         };
-        // A copy with a rate limit repairs a replica, and belongs to no pull.
+        // A copy with a rate limit repairs a replica. It belongs to no pull, so it is not noted as a download.
         if offset == 0
             && self.limit.is_none()
             && let Owner::Peer(owner) = self.peers.view().owner(digest.as_str())
@@ -156,14 +156,14 @@ impl Source for PeerSource {
     }
 
     fn ranges(&self) -> Option<Arc<dyn RangeSource>> {
-        // A replica arrives at the speed of the local network.
+        // Ranges would not help with a stored replica, which arrives at the speed of the local network.
         if !self.may_wait_for_registry() {
             return None;
         }
         Some(Arc::new(self.clone()))
     }
 
-    /// The owner reads ahead from the source registry itself.
+    /// Always `false`, because the owner itself reads ahead from the source registry.
     fn allows_read_ahead(&self) -> bool {
         false
     }
@@ -191,7 +191,8 @@ impl Source for UpstreamSource {
         });
         let client = self.sources.with_mirrors(&client);
         let response = client.get_blob(&self.repository, &self.digest, offset).await?;
-        // Not earlier, because each replica node would then try a failing registry too.
+        // The fetch is announced only after the registry has responded. Otherwise each replica node would try a failing
+        // registry too.
         if let Some(announcer) = &self.announcer {
             announcer.announce_fetch(&self.repository, &self.digest, self.size_bytes);
         }
@@ -217,7 +218,8 @@ impl Source for UpstreamSource {
         Some(Arc::new(self.clone()))
     }
 
-    /// While the source registry fails, the blob comes from a mirror. A parent cache reads ahead itself.
+    /// No read-ahead while the source registry fails or limits the rate, because the blob may then come from a mirror.
+    /// None from a parent cache either, which reads ahead itself.
     fn allows_read_ahead(&self) -> bool {
         !self
             .sources
@@ -232,7 +234,8 @@ impl Source for UpstreamSource {
     }
 
     fn gate(&self) -> Gate {
-        // Also with a parent, which leaves its slow layers to the registry.
+        // The digest is left out, so that the registry's gate applies even with a parent cache: a layer that the parent
+        // is slow to send comes from the registry after all.
         self.sources.gate_for(&self.repository, None)
     }
 

@@ -1,5 +1,5 @@
-//! Remembers cache misses: requests for blobs that the cluster does not have. Images are evicted only for such blobs,
-//! because a further replica of a cached blob is not worth losing an image.
+//! Remembers cache misses: requests for blobs that the cluster does not have. Images are evicted only to make room for
+//! such blobs: another replica of a blob that is already cached is not worth losing an image.
 
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -121,7 +121,8 @@ impl Download {
             match self.allowance.wait(self.content.try_next()).await {
                 Ok(Some(piece)) => break piece,
                 Err(problem) if problem.kind == ErrorKind::Slow => return Err(problem),
-                // The object store client resumes a response only during its first seconds.
+                // The object store client resumes a broken response only during the response's first seconds, so later
+                // breaks are resumed here.
                 Ok(None) | Err(_) if can_resume => self.resume().await?,
                 end => return end,
             }

@@ -33,8 +33,9 @@ impl Blobs {
             .is_ok_and(|blob| blob.is_cached() && blob.object.is_none_or(|object| object.has_replicas))
     }
 
-    /// Whether other nodes can copy a blob that this node is sending, without another download and within their zone. They
-    /// copy a running download from its owner, and cannot join a fill that does not store.
+    /// Whether other nodes can copy a blob that this node is sending, without a second download and without leaving
+    /// their zone. That holds if this node stores the blob, and either the blob is cached or this node is its owner:
+    /// nodes copy a running download only from the owner, and cannot join a fill that does not store.
     pub(crate) fn can_supply(&self, repository: &Repository, digest: &Digest) -> bool {
         let is_owner = self.parts.peers.view().owner(digest.as_str()) == Owner::ThisNode;
         self.is_storing(repository, digest) && (is_owner || self.recorded(digest).is_ok_and(|blob| blob.is_cached()))

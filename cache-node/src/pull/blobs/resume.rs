@@ -137,7 +137,7 @@ impl ResumingBody {
             return Err(error);
         }
         tracing::debug!(%digest, offset = self.rest.start, error = one_line(&error), "body broke off, resuming it");
-        // A fill that still has this reader would wait for it.
+        // Drop the old reader first. Otherwise a fill to which it is still attached would wait for it.
         self.bytes = stream::empty().boxed();
         let Ok(answer) = Box::pin(blobs.find_answer(repository, digest, *scope)).await else {
             return Err(error);

@@ -1,9 +1,9 @@
 //! Where the bytes of a manifest are stored: in the state, or in a blob.
 //!
 //! A small manifest is stored in the state, which parses its references from the bytes. A large manifest is stored as a
-//! blob of the same digest, and its entry lists its references. So is a manifest that omits fields that the
-//! specification requires: nodes of older releases refuse to parse it, and every node must interpret an entry in the
-//! same way.
+//! blob of the same digest, and its entry lists its references. A manifest that omits fields that the specification
+//! requires is stored as a blob too, because nodes of older releases refuse to parse it, and every node must interpret
+//! an entry in the same way.
 //!
 //! A signed manifest in Docker's first format is not stored, because its digest covers only a part of its bytes.
 

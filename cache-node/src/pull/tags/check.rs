@@ -104,7 +104,8 @@ impl Tags {
             raw: found.raw,
             source: found.source,
             warning: None,
-            // An answer of the source is never behind, whatever this node has missed.
+            // The source's answer is current, whatever this node has missed. So an index that is older than the
+            // client's is left out, or the proxy would reject the answer as outdated.
             cache_index: cache_index.filter(|index| Some(*index) >= request.cache_index),
         })
     }
@@ -160,7 +161,8 @@ impl Tags {
             ..
         } = tag_request;
         let reference = ManifestReference::Tag(tag.clone());
-        // The owner's time is counted from before the request, so that it ends no later here than at the owner.
+        // The owner says for how long its answer stays fresh. That time is counted from before the request, so that it
+        // ends no later here than at the owner.
         let asked_at = Instant::now();
         match self.parts.peers.manifest(owner, repository, &reference, request).await {
             Ok((raw, notes)) => {
@@ -220,7 +222,7 @@ impl Tags {
             return;
         }
         let candidate = cached.and_then(|cached| cached.record.candidate.as_ref());
-        // A cool-down ends when a check after it is recorded.
+        // A cool-down does not end by time alone: a check that is made after the time has passed must be recorded.
         let confirms = cached.is_some_and(|cached| cached.is_held_back && (is_allowed || is_due(cached)));
         let was_from_mirror = cached.is_some_and(|cached| cached.record.is_from_mirror());
         if confirms || was_from_mirror || candidate != Some(raw.digest()) {

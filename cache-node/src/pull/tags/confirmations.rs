@@ -1,4 +1,4 @@
-//! The checks of tags that their owners share with this node.
+//! The results of recent tag checks, which the owner of each tag has shared with this node.
 //!
 //! An owner gives the result of a check to all pulls of the next second, and tells other nodes how much of that second
 //! is left. Until then they need not ask again, since the owner's answer would be the same.
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// Maximum number of tags. A forgotten tag costs one request to its owner.
 const TAGS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 
-/// The image that each tag points to, and until when its owner says so.
+/// The image that each tag points to, and until when the owner's answer is valid.
 pub(super) struct Confirmations(Mutex<Images>);
 
 type Images = LruCache<(Repository, Tag), (Digest, Instant)>;

@@ -1,4 +1,5 @@
-//! Answers a `HEAD` request for an uncached tag without its manifest, while the source's limits leave no room for that.
+//! Answers a `HEAD` request for an uncached tag without fetching the manifest, if the source's rate limit leaves no
+//! room for that fetch.
 //!
 //! Docker Hub counts no `HEAD` request, and update checkers send many. If the client goes on to pull the image, its
 //! request for the manifest has priority, and the tag is recorded then.

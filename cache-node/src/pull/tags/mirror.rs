@@ -34,10 +34,12 @@ impl Tags {
         Some(unconfirmed_answer(raw.clone()))
     }
 
-    /// Returns a newer image of a cached tag from the place to which its repository has moved, after the source's `error`.
+    /// Returns a newer image of a cached tag from the *successor*, a mirror to which the repository has moved. `error`
+    /// is the source's answer for the tag.
     ///
-    /// A refusal may be an outage of logins, so it does not move a tag that the source has confirmed. A tag with rules does
-    /// not move either, since the image of a mirror would wait for no cool-down.
+    /// A refusal may only mean that the source's logins are failing, so it does not move a tag that the source has
+    /// confirmed. A frozen tag or a tag with a cool-down does not move either, because a mirror's image would bypass
+    /// those rules.
     pub(super) async fn answer_of_successor(
         &self,
         tag_request: TagRequest<'_>,
@@ -62,7 +64,7 @@ impl Tags {
         Some(unconfirmed_answer(raw))
     }
 
-    /// Makes the successor's image the tag's candidate. That continues if the pull does not wait for it.
+    /// Makes the successor's image the tag's candidate. The work continues even if the pull stops waiting for it.
     async fn follow_successor(&self, repository: &Repository, tag: &Tag, cached: &CachedTag) -> Option<RawManifest> {
         let (parts, key) = (&self.parts, (repository.clone(), tag.clone(), cached.image.clone()));
         let ((repository, tag, known), expected_serving) = (key.clone(), cached.record.serving.clone());
@@ -73,7 +75,8 @@ impl Tags {
             let raw = client.newer_at_successor(&repository, &tag, &known).await?;
             manifests.store(&repository, &raw, None);
             completion.promote_when_complete(&repository, &tag, raw.digest());
-            // A mirror's manifest cannot move a cached tag by itself. This command names the image that it replaces.
+            // Storing a mirror's manifest never moves a cached tag. That takes this command, which names the image that
+            // it replaces.
             proposals.propose(Command::SetCandidate(SetCandidate {
                 repository,
                 tag,
