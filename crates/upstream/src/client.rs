@@ -260,7 +260,7 @@ impl RegistryClient {
         }
     }
 
-    /// Whether `host` is never contacted. That is no outage.
+    /// Whether `host` is configured as offline, and so is never contacted. That does not count as an outage.
     pub fn is_offline(&self, host: &SourceHost) -> bool {
         self.shared
             .config()
@@ -377,7 +377,7 @@ impl RegistryClient {
 
     /// If a request without credentials was denied, adds to the error why the credentials file has no usable entry.
     fn with_unusable_credentials(&self, repository: &Repository, mut failure: UpstreamError) -> UpstreamError {
-        // The registry has not seen the credential, so this is an outage and no refusal.
+        // A credential exists but is unavailable, so the registry has not seen it. That is an outage, not a refusal.
         if let (UpstreamError::Denied { target, .. }, Identity::Known) = (&failure, &self.identity)
             && let Some(why) = self.missing_credential(repository)
         {

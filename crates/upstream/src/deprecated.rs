@@ -1,4 +1,5 @@
-//! The public items of the early 0.2.0 that have been replaced. The client of cache nodes is in the crate `node-client`.
+//! Deprecated public items, which are kept so that existing callers still compile. The client of cache nodes is in the
+//! crate `node-client`.
 #![allow(deprecated)]
 
 use std::path::Path;

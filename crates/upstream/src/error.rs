@@ -217,8 +217,8 @@ impl UpstreamError {
         }
     }
 
-    /// Replaces the target by `registry`, if a token server denied access on behalf of that registry. It names a
-    /// credential that `is_held_back` although this request did not send it.
+    /// If a token server denied access on behalf of `registry`, makes that registry the target of the error. The error
+    /// names `credential` if the request sent it, or if it `is_held_back` because the registry rejected it earlier.
     pub(crate) fn denied_by(mut self, registry: &Target, credential: &Shown, is_held_back: bool) -> Self {
         if let Self::Denied { target, shown, .. } = &mut self {
             target.clone_from(registry);

@@ -228,7 +228,8 @@ fn pool(connector: Connector, idle_max: usize) -> Pool {
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_MAX)
         .pool_max_idle_per_host(idle_max)
-        // Go accepts both, so registries behind old gateways work in direct pulls.
+        // Go's HTTP client accepts both kinds of obsolete headers, so direct pulls work with registries behind old
+        // gateways.
         .http1_allow_obsolete_multiline_headers_in_responses(true)
         .http1_allow_spaces_after_header_name_in_responses(true)
         .build(connector)

@@ -56,8 +56,9 @@ impl RegistryClient {
         }))
     }
 
-    /// Returns a request that needs the right to pull. Only a list shows which credential works at a registry that
-    /// hides private repositories. The clouds do not hide them, but have a separate right for lists.
+    /// Returns a request that needs the right to pull. At a registry that hides private repositories behind "not
+    /// found", only a list of tags shows which credential works. Cloud registries do not hide them, but require a
+    /// separate right for lists, so they get a `HEAD` request for a manifest.
     fn probe(&self, repository: &Repository) -> (Method, Endpoint) {
         let (name, granted) = (repository.name.clone(), self.granted.as_ref());
         if Cloud::of(&repository.host).is_some()

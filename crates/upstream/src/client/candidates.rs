@@ -135,7 +135,8 @@ impl RegistryClient {
                 let (rejected, mut candidates) = self.configured_for(remote, with);
                 candidates.extend(self.granted_to(remote, with));
                 candidates.extend(rejected);
-                // Anonymous, but with the entry: error messages name it while all credentials are held back.
+                // The last attempt is anonymous. It keeps the configured entry, so that error messages can name the
+                // entry while all credentials are held back.
                 candidates.push(only(Access {
                     entry: remote.configured.first().map(|entry| entry.scope.clone()),
                     ..remote.access.clone()

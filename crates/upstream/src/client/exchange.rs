@@ -27,7 +27,7 @@ use crate::transport::{Answer, Outgoing};
 const AUTHORIZED_ATTEMPTS_MAX: usize = 3;
 /// Maximum number of bytes read from an error response, to quote its message.
 const REASON_BYTES_MAX: usize = 4096;
-/// The characters of a host that a query must not contain.
+/// The brackets of an IPv6 host, which must be percent-encoded in a query.
 const BRACKETS: &AsciiSet = &CONTROLS.add(b'[').add(b']');
 
 /// A request to a registry.
@@ -123,8 +123,8 @@ impl RegistryClient {
                     ..other_answer
                 }
             }
-            // The other registry allows no anonymous access. That does not concern the credential, which the first host
-            // accepted.
+            // The other registry allows no anonymous access. That says nothing about the credential, which the first
+            // host accepted.
             Err(UpstreamError::Denied { .. }) => answer,
             Err(error) => return Err(error),
         };
@@ -166,7 +166,8 @@ impl RegistryClient {
                     authorization = Some(next);
                 }
                 Ok(None) => return Ok((answer, authorization)),
-                // For an expired token, nvcr.io names a token server that only serves its customers.
+                // After an expired token, nvcr.io names a token server that serves only its customers. So start again
+                // without a token.
                 Err(UpstreamError::Denied { .. }) if is_remembered => authorization = None,
                 Err(error) => return Err(error),
             }
@@ -195,7 +196,8 @@ impl RegistryClient {
         if let Some(authorization) = authorization {
             outgoing.headers.insert(AUTHORIZATION, authorization.header.clone());
         }
-        // Otherwise a parent would keep each version of a tag as an image of its own.
+        // Mark a request by digest as part of a pull. Otherwise a parent cache would keep each version of a tag as an
+        // image of its own.
         if self.is_for_parent()
             && matches!(&request.endpoint, Endpoint::Manifest { reference, .. } if reference.digest().is_some())
         {
@@ -275,7 +277,8 @@ impl RegistryClient {
         let document = body::peek(answer.response.into_body(), REASON_BYTES_MAX).await;
         match status.as_u16() {
             400 if requires_tls(&document) => UpstreamError::wants_tls(&target),
-            // The CDN rejects a link that the registry has just signed.
+            // The CDN rejects a link that the registry has just signed. That is an outage, and says nothing about the
+            // blob.
             401 | 403 | 404 | 410 if is_from_cdn => unavailable(target, status, after),
             404 | 410 => UpstreamError::NotFound { target },
             status @ (401 | 403 | 412 | 451) => UpstreamError::Denied {
@@ -316,7 +319,8 @@ fn requires_tls(document: &[u8]) -> bool {
 }
 
 /// Returns the registry's error code and message, shortened. Omits each part that quotes a secret from the request.
-/// Square brackets become round, so that no registry can write a [`Reason`](proto::reason::Reason).
+/// Square brackets are replaced with parentheses, so that a registry's message cannot pass for a
+/// [`Reason`](proto::reason::Reason).
 fn reason(document: &[u8], secrets: &Secrets) -> Option<String> {
     let document: ErrorDocument = serde_json::from_slice(document).ok()?;
     let entry = document.errors.first()?;

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 
 use crate::error::UpstreamError;
 
-/// Half of the 30 s for which containerd 2.3 waits, and less than a proxy waits for a cache node.
+/// How long to wait before the request is sent a second time. It is half of the 30 s after which containerd 2.3 gives
+/// up, and less than a proxy waits for a cache node.
 const HEDGE_DELAY: Duration = Duration::from_secs(15);
 
 /// Returns the result of `request`, or of a hedged second call if that finishes first.
@@ -33,8 +34,8 @@ where
     }
 }
 
-/// Returns true if the first request would fail with the same error as the hedged request. That is not so for a rate
-/// limit.
+/// Returns true if the first request would fail with the same error as the hedged request, so that waiting for it is
+/// pointless. A rate limit is not such an error.
 fn is_final(error: &UpstreamError) -> bool {
     matches!(error, UpstreamError::NotFound { .. } | UpstreamError::Denied { .. })
 }

@@ -1,7 +1,8 @@
 //! Requests that go to the mirrors of a source registry if the source fails, hangs or limits the rate (ADR 37).
 //!
 //! Guarantees:
-//! - The source is always requested as it would be without mirrors, and its request continues while they are tried.
+//! - The source is requested as it would be without mirrors, and its request continues while they are tried. Only a
+//!   background request skips a source that has asked for a pause.
 //! - Every error is the source's. [`refusals`] says when mirrors are asked after its "not found" or its denial.
 //! - Content from a mirror comes with the source's failure, so that no caller takes it for an answer of the source.
 //!
@@ -89,7 +90,7 @@ impl MirrorOutcome {
 #[derive(Clone, Debug)]
 pub struct Fetched<T> {
     pub content: T,
-    /// Why the content is from a mirror; `None` if it is from the source.
+    /// The failure of the source that caused a mirror to be used; `None` if the content is from the source.
     pub source_failure: Option<UpstreamError>,
 }
 
@@ -252,7 +253,8 @@ impl MirroredClient {
         } else {
             self.silence_max()
         };
-        // Another prefix may have a much older image under the tag, so it does not replace a source that only fails.
+        // A mirror of a prefix, to which a repository has moved, may have a much older image under the tag. So it is
+        // asked only if the source refuses the tag, not if the source merely fails.
         if is_tag {
             mirrors.keep_only_of_registry();
         }
@@ -343,7 +345,7 @@ fn silence(target: &Target, phase: Phase, since: Instant) -> UpstreamError {
     UpstreamError::Timeout {
         target: target.clone(),
         phase,
-        // Whole seconds, because each new text is logged.
+        // The time is cut to whole seconds, because every distinct text of a failure is logged.
         waited: Duration::from_secs(since.elapsed().as_secs().max(1)),
     }
 }

@@ -21,7 +21,8 @@ impl RegistryClient {
     /// Reloads the section `upstream` of the configuration `file`, and the files that it names, until `tasks` stop.
     /// Invalid settings are logged once, and the old settings stay in use.
     pub fn start_reload(&self, file: PathBuf, tasks: &TaskSet) {
-        // The credentials have a task of their own, so that a configuration file that hangs does not keep them in use.
+        // The credentials are reloaded in a task of their own, so that old credentials do not stay in use if a read of
+        // the configuration file hangs.
         let client = self.clone();
         daemon::reload::every(RELOAD_INTERVAL, "credentials reload", tasks, move || {
             client.shared.config().credentials.reload();

@@ -29,7 +29,8 @@ impl RetryPolicy {
     /// registry do not retry at the same time.
     pub fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
         if let UpstreamError::RateLimited { after, .. } = failure {
-            // A longer pause than the registry asks for would be slower than a direct pull.
+            // With a `Retry-After`, the pause does not grow with the attempts: waiting longer than the registry asks
+            // for would be slower than a direct pull.
             let pause = match after {
                 Some(after) => RATE_LIMIT_BACKOFF.jittered_pause(1, random).max(*after),
                 None => RATE_LIMIT_BACKOFF.jittered_pause(attempt, random),
@@ -84,8 +85,8 @@ fn retry_after(failure: &UpstreamError) -> Option<Duration> {
 }
 
 impl Timeouts {
-    /// Returns [`RetryPolicy::verdict`], but waits for a rate limit with a known end up to the timeout for an
-    /// unresponsive registry: to a client without a fallback, the two cases are the same.
+    /// Returns [`RetryPolicy::verdict`], except that a rate limit with a known end is waited out for up to the timeout
+    /// for an unresponsive registry. To a client without a fallback, both cases are the same.
     pub(crate) fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
         let has_end = matches!(failure, UpstreamError::RateLimited { after: Some(_), .. });
         let policy = if has_end && self.retry.awaits_end {

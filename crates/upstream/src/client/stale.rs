@@ -15,7 +15,7 @@ use super::RegistryClient;
 /// Callers look right after their request, so few answers have to be remembered.
 const ANSWERS_MAX: NonZeroUsize = NonZeroUsize::new(1000).expect("not zero");
 
-/// A tag, or without one the list of tags.
+/// A tag of a repository, or its list of tags if the tag is `None`.
 type Subject = (Repository, Option<Tag>);
 
 #[derive(Debug)]

@@ -24,7 +24,7 @@ use crate::config::Credential;
 
 /// Hosts come from requests, so their number needs a limit. Beyond it, the least recently used gate is forgotten.
 const HOSTS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
-/// The same for the accounts at one registry.
+/// Maximum number of accounts at one registry. Beyond it, the least recently used account is forgotten.
 const ACCOUNTS_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("not zero");
 /// A full budget of retries: enough for every request of a few pulls to fail twice.
 const RETRIES_MAX: u32 = 64;

@@ -149,8 +149,9 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Returns true for bytes with which no text begins: `0` followed by a byte beyond ASCII, as in every DER structure of
-/// more than 127 bytes, or with a control character as the third byte, as in short keys.
+/// Returns true if the bytes begin in a way that no text does. DER begins with the byte of the character `0`. In a
+/// structure of more than 127 bytes, the second byte is beyond ASCII. In a short key, the third byte is a control
+/// character. Java keystores have a magic number.
 fn is_binary(bytes: &[u8]) -> bool {
     matches!(
         bytes,

@@ -130,7 +130,8 @@ impl ServerCertVerifier for AnyCertificate {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
         let verified = verify_tls13_signature(message, certificate, signature, algorithms);
-        // `openssl x509 -req -signkey` creates certificates of version 1, which are as secure as any other here.
+        // webpki cannot read certificates of X.509 version 1, which `openssl x509 -req -signkey` creates. No
+        // certificate is verified here anyway, so the signature is checked with the certificate's raw key.
         let is_unreadable = matches!(
             verified,
             Err(rustls::Error::InvalidCertificate(

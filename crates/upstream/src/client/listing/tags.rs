@@ -15,7 +15,7 @@ use crate::transport::json;
 
 /// Maximum size of a page of tags. Some registries do not page, and some repositories have 100,000 tags.
 const TAGS_SIZE_BYTES_MAX: usize = 16 << 20;
-/// ECR refuses a request for a longer page, which Renovate sends.
+/// The longest page that ECR accepts. Some clients, such as Renovate, request longer pages.
 const ACCEPTED_PAGE_MAX: u64 = 1000;
 
 /// Some of the tags of a repository, in the registry's order.

@@ -20,7 +20,8 @@ use crate::transport::body::BodyStream;
 
 /// Maximum length of a blob that is verified in memory. It covers configurations, small layers and error pages.
 const VERIFIED_BYTES_MAX: u64 = 4 << 20;
-/// The same for a parent cache, which sends hundreds of blobs at once. It still covers error pages.
+/// The limit that applies instead to a parent cache, which sends hundreds of blobs at once. It still covers error
+/// pages.
 const PARENT_VERIFIED_BYTES_MAX: u64 = 128 << 10;
 
 impl MirroredClient {
@@ -142,7 +143,8 @@ impl Download {
                         Err(error) => return Some(Err(error)),
                     }
                 }
-                // The caller resumes, and the source may well send the rest.
+                // The source's own error goes to the caller. The caller resumes the body, and the source may well send
+                // the rest.
                 Err(error) => return Some(Err(error)),
             }
         }

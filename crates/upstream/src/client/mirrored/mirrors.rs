@@ -13,7 +13,8 @@ use crate::client::{Identity, RegistryClient};
 use crate::config::{Mirror, RetryPolicy, Timeouts};
 use crate::error::{Phase, Target, UpstreamError};
 
-/// Timeout for a mirror's response. A pull-through cache first fetches the image itself. The source's error waits for it.
+/// Timeout for a mirror's response. It is long because a pull-through cache first fetches the image itself. If the
+/// source has failed, its error is held back for up to this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for more data of a mirror's body.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +52,8 @@ impl Mirrors {
                 MirrorRepository::of(source, &mirror, repository)
             };
             unused.extend(configured.iter().filter_map(at));
-            // Another name must not open a private repository.
+            // A mirror of a prefix has the repository under another name. If that name is private, it must not become
+            // readable through this one.
             unused.retain(|at| !at.is_of_prefix || policy.allows(&at.repository, digest));
             if client.reach == Reach::NotLimitedSource {
                 unused.retain(|at| at.client.budget(&at.repository).blocked_until(Instant::now()).is_none());
@@ -84,12 +86,12 @@ impl Mirrors {
         self.unused.iter().any(|at| at.is_of_prefix)
     }
 
-    /// Leaves out the mirrors of a prefix.
+    /// Keeps only the mirrors of the whole registry, and drops those of a prefix of repository names.
     pub(super) fn keep_only_of_registry(&mut self) {
         self.unused.retain(|at| !at.is_of_prefix);
     }
 
-    /// Leaves out the mirrors of the whole registry.
+    /// Keeps only the mirrors of a prefix of repository names, and drops those of the whole registry.
     pub(super) fn keep_only_of_prefix(&mut self) {
         self.unused.retain(|at| at.is_of_prefix);
     }
@@ -177,7 +179,8 @@ impl Mirrors {
 }
 
 impl MirrorRepository {
-    /// The client has only the configured credentials of the mirror's host, and nothing of the source's identity.
+    /// Creates the client for a mirror. It has only the configured credentials of the mirror's host, and none of the
+    /// source's.
     fn of(source: &RegistryClient, mirror: &Mirror, repository: &Repository) -> Option<Self> {
         let is_of_prefix = mirror.is_of_prefix();
         let client = RegistryClient {

@@ -1,8 +1,9 @@
-//! Requests that go to a parent cache before the source registry (ADR 49).
+//! Requests that go to a parent cache, which is another kuik, before the source registry (ADR 49).
 //!
-//! They name digests, so the parent cannot change an image. Its success says nothing about the source. A parent that is
-//! silent or unreachable is only an ordinary mirror for [`PAUSE`]. A parent that is only slow with one
-//! request, as while it waits for its own source, loses only that request to the source.
+//! These requests name digests, so the parent cannot change an image. Its success says nothing about the source. If the
+//! parent is silent or unreachable, it is treated as an ordinary mirror for [`PAUSE`], and the source is asked first.
+//! If it is up but slow with one request, for example while it waits for its own source, only that request goes to the
+//! source.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -100,7 +101,8 @@ impl MirroredClient {
         (client, at): (&RegistryClient, &Repository),
         request: impl Future<Output = Result<T, UpstreamError>>,
     ) -> Option<Result<T, UpstreamError>> {
-        // A private repository is recorded as such before its first byte, as for the source.
+        // A private repository must be recorded as private before its first byte arrives, as in a request to the
+        // source.
         if let Some(granted) = &self.source.granted {
             granted.prepare(repository).await;
         }

@@ -13,7 +13,7 @@ use super::mirrors::Mirrors;
 use crate::client::RegistryClient;
 use crate::error::{Target, UpstreamError};
 
-/// Timeout of the second request, for which the source's error waits.
+/// Timeout of the second request. The source's error is held back until that request ends.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MirroredClient {
@@ -23,15 +23,16 @@ impl MirroredClient {
         mirrors.has_one_of_prefix() || (!mirrors.is_empty() && self.policy.is_public(repository))
     }
 
-    /// Returns the manifest that `tag` has where its repository has moved to, unless that is the `known` manifest. The
-    /// caller has seen that the source no longer has the tag. An unchanged tag costs only a `HEAD` request.
+    /// Returns the manifest of `tag` at the mirror to which its repository has moved, unless that is the `known`
+    /// manifest. The caller has seen that the source no longer has the tag. An unchanged tag costs only a `HEAD`
+    /// request.
     pub async fn newer_at_successor(&self, repository: &Repository, tag: &Tag, known: &Digest) -> Option<RawManifest> {
         let mut mirrors = Mirrors::of(self, repository, None);
         mirrors.keep_only_of_prefix();
         let reference = &ManifestReference::Tag(tag.clone());
         let newer = |client: RegistryClient, at| async move {
             let digest = client.head_manifest(&at, reference).await?.digest;
-            // An ingress without a backend answers 404 too.
+            // Make sure that the source's 404 came from the registry: an ingress without a backend answers 404 too.
             if digest == *known || self.source.check_api(repository).await.is_err() {
                 return Ok(None);
             }
@@ -57,7 +58,8 @@ impl MirroredClient {
         if mirrors.is_empty() {
             return None;
         }
-        // A repository that has become private looks like an outage of logins, and a mirror's login may open it.
+        // A repository that has become private looks like an outage of the registry's logins. The mirrors are asked
+        // anonymously, because a mirror's login might give access to that private repository.
         if matches!(refusal, UpstreamError::Denied { .. }) {
             mirrors.make_anonymous();
         }

@@ -15,20 +15,22 @@ use crate::health::rate_limits::BLOCK_DEFAULT;
 const MINUTE: Duration = Duration::from_mins(1);
 /// Limit of concurrent requests of [`Work::Request`] and [`Work::Routine`] together.
 const REQUESTS_AT_ONCE: usize = 8;
-/// Routine work sends 80 requests a minute. Together with its burst, that is fewer than 100.
+/// Routine work sends 80 requests a minute. Even with a full burst, it stays below 100 in a minute.
 const ROUTINE_INTERVAL: Duration = Duration::from_millis(750);
 const ROUTINE_BURST: u32 = 15;
-/// A backlog of routine work gains 80 requests a minute with each hour, up to this multiple. So a large cache finishes
-/// within a day, and a small cache never probes for the limit.
+/// While routine work has a backlog, its rate grows by 80 requests a minute every hour, up to this multiple of the
+/// initial rate. So a large cache finishes within a day, and a small cache never runs into a registry's limit.
 const ROUTINE_SPEEDUP_MAX: u32 = 4;
 /// A backlog has ended after this time without routine work.
 const ROUTINE_IDLE: Duration = Duration::from_mins(10);
 /// Limit of the remembered responses. A rate is estimated just as well from the newest ones.
 const RESPONSES_MAX: usize = 1024;
-/// A refusal after fewer responses, or beside fewer connections, has other causes than this client's load.
+/// No limit is learned from a refusal after fewer responses, or with fewer open connections. Such a refusal has other
+/// causes than this client's load.
 const RESPONSES_MIN: usize = 10;
 const CONNECTIONS_MIN: usize = 4;
-/// A longer `Retry-After` is a ban or a quota of hours, about which the last minute says nothing.
+/// A longer `Retry-After` means a ban or a quota that lasts for hours. No rate can be learned for that from the
+/// responses of the last minute.
 const WINDOW_MAX: Duration = Duration::from_mins(2);
 /// Extra work gets this share of the estimated rate, and leaves the rest to pulls.
 const EXTRA_SHARE: f64 = 2.0 / 3.0;
@@ -36,7 +38,8 @@ const EXTRA_SHARE: f64 = 2.0 / 3.0;
 const CROWDED_PAUSE: Duration = Duration::from_secs(2);
 /// The time in which a registry notices that connections were closed.
 const SETTLING_TIME: Duration = Duration::from_millis(300);
-/// How long a limit is remembered. A refusal may have been an accident, but not if it returns whenever it is forgotten.
+/// How long a learned limit is remembered. A single refusal may have been an accident, so the time is short at first.
+/// It grows each time that the same registry's limit has to be learned again.
 const REMEMBERED_FOR: Backoff = Backoff::new(Duration::from_hours(1), Duration::from_hours(7 * 24));
 /// A limit that returns later than this counts as new, so that rare accidents do not add up.
 const UNRELATED_AFTER: Duration = Duration::from_hours(14 * 24);
@@ -106,7 +109,7 @@ struct Lesson {
 #[derive(Clone, Copy, Debug)]
 struct Backlog {
     began_at: Instant,
-    /// When the requests so far would have ended, had none come early.
+    /// The time by which the requests so far would have been sent at the regular interval, without a burst.
     paid_at: Instant,
 }
 
@@ -187,7 +190,8 @@ impl Schedule {
             pause = Some(CROWDED_PAUSE);
         }
         if is_rate_limit && self.responses.len() >= RESPONSES_MIN && after.is_none_or(|after| after <= WINDOW_MAX) {
-            // The registry has accepted these requests, and no more, from the first of them until its pause ends.
+            // Estimate the allowed rate: the registry accepts exactly the remembered requests in the time from the
+            // first of them to the end of its pause.
             let wait = after.unwrap_or(BLOCK_DEFAULT).clamp(Duration::from_secs(1), MINUTE);
             let window = now + wait - self.responses[0];
             limit.interval = Some(window.div_f64(self.responses.len() as f64 * EXTRA_SHARE));
@@ -211,8 +215,9 @@ impl Schedule {
         self.next_at = Some(now + pause);
     }
 
-    /// One piece of each kind of work may run whatever pulls do, so that busy pulls stop no download or check for good.
-    /// That does not apply to read-ahead, which nothing depends on.
+    /// Checks `work` against the learned limit. One request of each kind of work may exceed the limit of connections,
+    /// so that busy pulls cannot block a download or a check forever. Read-ahead has no such exception, since nothing
+    /// depends on it.
     fn check_limit(&self, work: Work, limit: LearnedLimit, now: Instant) -> Result<(), Closed> {
         if let Some(next_at) = self.next_at.filter(|next_at| now < *next_at) {
             return Err(Closed::Until(next_at));

@@ -1,7 +1,7 @@
 //! Finds certificates in DER, and reads the fields that webpki does not expose.
 //!
-//! The crate `der` decodes values, but elements are split here: `der` rejects a length that is not in its shortest
-//! form, which PKCS #7 allows. Elements that are truncated or run past their end are rejected.
+//! The crate `der` decodes values, but this module splits the elements itself, because `der` rejects a length that is
+//! not in its shortest form, which PKCS #7 allows. Elements that are truncated or run past their end are rejected.
 
 use std::time::Duration;
 
