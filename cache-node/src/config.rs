@@ -112,13 +112,17 @@ pub struct Config {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
-    /// For registry clients, without TLS. Chart: port 5002 with `ownImage.nodePort`.
+    /// The address at which registry clients can pull straight from this cache node, without TLS.
+    /// Chart: port 5002 with `ownImage.nodePort`.
     pub client: Option<SocketAddr>,
-    /// For proxies and cache nodes. Chart: `listenAddress`, port 5000.
+    /// The address at which the proxies and the other cache nodes request manifests and blobs.
+    /// Chart: `listenAddress`, port 5000.
     pub registry: SocketAddr,
-    /// For cache nodes, webhook and controller. Chart: `listenAddress`, port 5001.
+    /// The address for gRPC calls from the other cache nodes, the webhook and the controller.
+    /// Chart: `listenAddress`, port 5001.
     pub grpc: SocketAddr,
-    /// Health, metrics and reports, without TLS. Chart: `listenAddress`, port 8080.
+    /// The address that serves health checks, metrics and status reports, without TLS.
+    /// Chart: `listenAddress`, port 8080.
     pub admin: SocketAddr,
 }
 
@@ -174,30 +178,33 @@ impl ConfigError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
-    /// Name in logs. Default: from `KUIK_NODE_NAME`, or `node-ORDINAL`.
+    /// The name of this cache node in logs. Default: from `KUIK_NODE_NAME`, or `node-ORDINAL`.
     node_name: Option<String>,
-    /// This cache node's number. Default: the number that ends `KUIK_NODE_NAME`.
+    /// The number of this cache node, counted from 0. Default: the number that ends `KUIK_NODE_NAME`.
     ordinal: Option<u32>,
-    /// Directory for blobs, log and state. Chart: fixed.
+    /// The directory for the blobs, the Raft log and the replicated metadata. Chart: fixed.
     data_dir: PathBuf,
-    /// Replicas of each blob. Default: `3`. Chart: `registry.copies`.
+    /// The number of cache nodes that store a replica of each blob. Default: `3`. Chart: `registry.copies`.
     #[serde(default = "copies_default")]
     copies: u8,
-    /// Lets ordinal 0 bootstrap a cluster. Chart: fixed (true).
+    /// Lets the cache node with the number 0 create a new cluster if all cache nodes have empty disks.
+    /// Chart: fixed (true).
     #[serde(default)]
     allow_genesis: bool,
     listen: Listen,
-    /// The cache nodes, at most 99. Chart: `registry.replicas`.
+    /// The cache nodes of the cluster, at most 99. Chart: `registry.replicas`.
     peers: Vec<PeerAddress>,
-    /// URLs of this node if `peers` lacks it, with `{ordinal}` for its number. Chart: fixed.
+    /// The URLs of this cache node, for the case that `peers` does not list it. In these URLs, `{ordinal}` stands for
+    /// the number of the cache node. Chart: fixed.
     own_address: Option<AddressPattern>,
-    /// Time for decommissioning at shutdown. If unset, the node stops immediately.
-    /// Chart: `registry.terminationGracePeriodSeconds`.
+    /// The longest time that this cache node takes to leave the cluster in an orderly way when it is stopped for good.
+    /// If unset, the cache node stops immediately. Chart: `registry.terminationGracePeriodSeconds`.
     leave_seconds: Option<NonZeroU32>,
-    /// Whether the disk survives a restart. If unset, the node does not wait for other restarts.
-    /// Chart: `registry.persistence.enabled`.
+    /// Whether the data directory survives a restart. If this key and `leave_seconds` are set, a cache node that is
+    /// told to stop may first wait for other cache nodes that are restarting. Chart: `registry.persistence.enabled`.
     keeps_disk: Option<bool>,
-    /// Log entries between two snapshots of the state, and kept behind one. Default: `50000`.
+    /// The number of Raft log entries between two snapshots of the metadata. The same number of older entries is kept
+    /// after a snapshot. Default: `50000`.
     snapshot_entries: Option<NonZeroU32>,
     tls: Option<TlsFiles>,
     #[serde(default)]

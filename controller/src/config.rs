@@ -117,9 +117,9 @@ impl Install {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeAddress {
-    /// Its number.
+    /// The number of that cache node.
     pub ordinal: u32,
-    /// Its gRPC URL.
+    /// The URL of the gRPC port of that cache node.
     pub grpc: String,
 }
 
@@ -127,9 +127,9 @@ pub struct NodeAddress {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OwnImage {
-    /// The proxies' image. Chart: `image`.
+    /// The image that the proxies run. Chart: `image`.
     pub image: String,
-    /// NodePort that serves it.
+    /// The NodePort at which the cache nodes serve that image.
     pub node_port: u16,
 }
 
@@ -137,7 +137,7 @@ pub struct OwnImage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Prefetching {
-    /// Nodes that pull at the same time. Chart: `prefetch.nodesAtOnce`.
+    /// The number of Kubernetes nodes that may prefetch at the same time. Chart: `prefetch.nodesAtOnce`.
     pub nodes_at_once: usize,
 }
 
@@ -177,49 +177,58 @@ pub enum ConfigError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
-    /// For `/livez`, `/readyz` and `/metrics`. Default: `"0.0.0.0:8080"`. Chart: `listenAddress`, port 8080.
+    /// The address that serves `/livez`, `/readyz` and `/metrics`. Default: `"0.0.0.0:8080"`.
+    /// Chart: `listenAddress`, port 8080.
     admin: Option<SocketAddr>,
-    /// The release's namespace. Chart: fixed.
+    /// The namespace of the Helm release. Chart: fixed.
     namespace: String,
-    /// Prefix of object names. Chart: `fullnameOverride`.
+    /// The prefix of the names of kuik's Kubernetes objects. Chart: `fullnameOverride`.
     fullname: String,
-    /// The cluster's DNS domain. Default: `"cluster.local"`. Chart: `clusterDomain`.
+    /// The DNS domain of the Kubernetes cluster. Default: `"cluster.local"`. Chart: `clusterDomain`.
     cluster_domain: Option<String>,
-    /// The proxies' namespace. Default: as `namespace`. Chart: `proxy.namespaceOverride`.
+    /// The namespace of the proxies. Default: as `namespace`. Chart: `proxy.namespaceOverride`.
     proxy_namespace: Option<String>,
-    /// Port in rewritten images. Default: `7439`. Chart: `proxy.hostPort`.
+    /// The port of the proxies, as in the rewritten image `localhost:7439/nginx`. Default: `7439`.
+    /// Chart: `proxy.hostPort`.
     proxy_port: Option<u16>,
-    /// Known cache nodes. Chart: `registry.replicas`.
+    /// The cache nodes that the controller knows when it starts. Chart: `registry.replicas`.
     #[serde(default)]
     nodes: Vec<NodeAddress>,
-    /// gRPC URLs of any cache node.
+    /// URLs that lead to the gRPC port of any cache node, for finding the cache nodes that `nodes` does not list.
     #[serde(default)]
     seeds: Vec<String>,
-    /// Expiry of unused CachedImages, at most 36500. Default: `30`. Chart: `cachedImagesExpiryDelay`.
+    /// The number of days after which an unused CachedImage expires, at most 36500. Default: `30`.
+    /// Chart: `cachedImagesExpiryDelay`.
     expiry_delay_days: Option<u64>,
-    /// Platforms to cache: those of the nodes, or a list such as `["amd64", "linux/arm/v7"]`. Default: `["auto"]`.
-    /// Chart: `architectures`.
+    /// The platforms that are cached ahead of time, such as `["amd64", "linux/arm/v7"]`. `["auto"]` means the platforms
+    /// of the Kubernetes nodes. Default: `["auto"]`. Chart: `architectures`.
     architectures: Option<Vec<String>>,
-    /// Objects changed concurrently. Default: `3`. Chart: `controllers.maxConcurrentCachedImageReconciles`.
+    /// The number of Kubernetes objects that the controller changes at the same time. Default: `3`.
+    /// Chart: `controllers.maxConcurrentCachedImageReconciles`.
     max_concurrent_reconciles: Option<usize>,
-    /// Namespaces whose images get no CachedImage. Chart: `controllers.webhook.ignoredNamespaces`.
+    /// The controller creates no CachedImages for the pods and workloads in these namespaces.
+    /// Chart: `controllers.webhook.ignoredNamespaces`.
     #[serde(default)]
     ignored_namespaces: BTreeSet<String>,
-    /// With an object store, their images and those of DaemonSets stay on the disks.
+    /// With an object store, the images of these namespaces and of DaemonSets also stay on the disks of the cache
+    /// nodes, because they may be needed to start or reach the object store.
     /// Chart: `registry.persistence.bootstrapNamespaces`.
     bootstrap_namespaces: Option<Vec<String>>,
     #[serde(default)]
     certificates: RawCertificates,
     #[serde(default)]
     restore: RawRestore,
-    /// `false` if pods keep their images, so that none falls back to the cache. Default: `true`. Chart: `mode`.
+    /// Whether the webhook rewrites pods. If `false`, the controller never switches a pod to the cache when its direct
+    /// pull fails. Default: `true`. Chart: `mode`.
     rewrites: Option<bool>,
-    /// Replaces volumes on lost machines. Chart: `registry.persistence.replaceLost`.
+    /// Lets the controller replace a cache node's volume if the machine with that volume has left the cluster.
+    /// Chart: `registry.persistence.replaceLost`.
     #[serde(default)]
     replace_lost_volumes: bool,
-    /// Lets proxy pods pull kuik's image from the cache. Chart: `ownImage.nodePort`.
+    /// Lets the pods of the proxies pull kuik's own image from the cache. Chart: `ownImage.nodePort`.
     own_image: Option<OwnImage>,
-    /// Executes Prefetches, with pods from the PodTemplate `FULLNAME-prefetch`. Chart: `prefetch.enabled`.
+    /// Turns prefetching on. The pods that pull the images are made from the PodTemplate `FULLNAME-prefetch`.
+    /// Chart: `prefetch.enabled`.
     prefetch: Option<Prefetching>,
     #[serde(default)]
     access: RawAccess,
@@ -228,11 +237,11 @@ struct RawConfig {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawCertificates {
-    /// `self` issues the certificates; `provided` uses `certificates.tls`. Default: `"self"`.
-    /// Chart: `certificates.mode`.
+    /// With `self`, the controller issues the certificates of all components. With `provided`, you supply them, and the
+    /// controller uses the files in `certificates.tls`. Default: `"self"`. Chart: `certificates.mode`.
     #[serde(default)]
     mode: Mode,
-    /// Only with `provided`. Chart: fixed.
+    /// The controller's own certificate files, only for the mode `provided`. Chart: fixed.
     tls: Option<TlsFiles>,
 }
 
@@ -248,7 +257,8 @@ enum Mode {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawRestore {
-    /// Restores original images, and falls back to the cache. Default: `true`. Chart: `controllers.restoreImages`.
+    /// Lets the controller give a container its original image back if the pull through the proxy fails, and switch a
+    /// container to the cache if its direct pull fails. Default: `true`. Chart: `controllers.restoreImages`.
     enabled: bool,
 }
 

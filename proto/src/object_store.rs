@@ -13,17 +13,19 @@ pub use settings::store_url::{Provider, StoreUrl, StoreUrlError};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ObjectStoreSettings<Url = StoreUrl> {
-    /// URL of the bucket and prefix; `kuik up --blobs` overrides it. Chart: `registry.persistence.s3`, `gcs` or
-    /// `azure`.
+    /// The URL of the bucket, with the prefix for the objects. `kuik up --blobs` overrides it.
+    /// Chart: `registry.persistence.s3`, `gcs` or `azure`.
     pub url: Url,
-    /// Where a new cluster keeps blobs: `store`, `both` or `nodes`. Default: `"store"`.
-    /// Chart: `registry.persistence.blobHome`.
+    /// Where a new cluster keeps its blobs: in the object store (`store`), on the disks of the cache nodes (`nodes`),
+    /// or in both places (`both`). Default: `"store"`. Chart: `registry.persistence.blobHome`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<Home>,
-    /// Files that override the credential variables of the same name. Reloaded. Chart: fixed.
+    /// A directory with credentials for the object store. Each file overrides the environment variable of the same
+    /// name. The files are reloaded. Chart: fixed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_dir: Option<PathBuf>,
-    /// Lease timeout, after which a new cluster may take over the state. Default: `120`.
+    /// The cluster that writes to the bucket holds a lease on it. If the lease is not renewed for this long, a new
+    /// cluster may take over the metadata in the bucket. Default: `120`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_timeout_seconds: Option<NonZeroU32>,
 }

@@ -83,7 +83,8 @@ pub struct Config {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MirrorConfig {
-    /// Registries whose mirror requests get an immediate 404. Chart: `mirror.skip`.
+    /// The registries that bypass the mirror. The proxy answers mirror requests for them with an immediate 404, so that
+    /// the container runtime asks the registry itself. Chart: `mirror.skip`.
     #[serde(default)]
     pub skip: BTreeSet<SourceHost>,
 }
@@ -137,19 +138,21 @@ impl ConfigError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
-    /// Loopback only. Only the first address must exist. Default: `["127.0.0.1:7439", "[::1]:7439"]`.
-    /// Chart: `proxy.hostPort`.
+    /// The addresses that the container runtime pulls from. They must be loopback addresses. Only the first address
+    /// must exist on the machine. Default: `["127.0.0.1:7439", "[::1]:7439"]`. Chart: `proxy.hostPort`.
     listen: Option<Vec<SocketAddr>>,
-    /// For `/livez`, `/readyz` and `/metrics`. Chart: `proxy.metricsPort`.
+    /// The address that serves `/livez`, `/readyz` and `/metrics`. Chart: `proxy.metricsPort`.
     admin: Option<SocketAddr>,
-    /// Lets another proxy of the same user take over the ports. Default: `true`. Chart: fixed (true).
+    /// Lets a new proxy that runs as the same user take over the ports, as in an upgrade. Default: `true`.
+    /// Chart: fixed (true).
     reuse_port: Option<bool>,
-    /// Socket for the readiness check, `kuik-proxy check`. Chart: fixed.
+    /// The socket through which the readiness check, `kuik-proxy check`, reaches the proxy. Chart: fixed.
     check_socket: Option<PathBuf>,
-    /// Known cache nodes. Without these and `seeds`, the proxy pulls directly. Chart: `registry.replicas`.
+    /// The cache nodes that the proxy knows when it starts. If this list and `seeds` are both empty, the proxy pulls
+    /// directly from the source registries. Chart: `registry.replicas`.
     #[serde(default)]
     nodes: Vec<RawNode>,
-    /// Registry URLs of any cache node.
+    /// URLs that lead to the registry port of any cache node, for finding the cache nodes that `nodes` does not list.
     #[serde(default)]
     seeds: Vec<String>,
     tls: Option<TlsFiles>,
@@ -157,31 +160,36 @@ struct RawConfig {
     upstream: RawUpstreamConfig,
     #[serde(default)]
     limits: RawLimits,
-    /// Reads blobs from the cache nodes of this node's zone. Default: `true`. Chart: `zones.localReads`.
+    /// Reads blobs from the cache nodes that are in the same zone as this proxy. Default: `true`.
+    /// Chart: `zones.localReads`.
     zone_reads: Option<bool>,
-    /// Lets `kuik-proxy mirror` point the runtime at this proxy. Chart: `mode`.
+    /// Turns mirror mode on: `kuik-proxy mirror` may configure the container runtime to use this proxy as its mirror.
+    /// Chart: `mode`.
     mirror: Option<MirrorConfig>,
-    /// Exchanges large layers with other proxies; needs `tls`. Chart: `peers.enabled`.
+    /// Turns peer exchange on, in which proxies send large layers to each other. It needs the section `tls`.
+    /// Chart: `peers.enabled`.
     peers: Option<RawPeers>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawNode {
-    /// Its number.
+    /// The number of that cache node.
     ordinal: u32,
-    /// Its registry URL.
+    /// The URL of the registry port of that cache node.
     registry: String,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawLimits {
-    /// Timeout of a mirror request (`?ns=`), whose client has a next host. Default: `3000`.
+    /// How long a container runtime that uses the proxy as a mirror (`?ns=`) waits for the cache. After that time, the
+    /// proxy sends the runtime on to its next host, which is usually the source registry. Default: `3000`.
     next_host_after_ms: Option<u64>,
-    /// Connections per listener. Default: `1024`.
+    /// The highest number of connections on each address that the proxy listens on. Default: `1024`.
     connections_max: Option<usize>,
-    /// Time to finish responses at shutdown. Default: `300`. Chart: `proxy.terminationGracePeriodSeconds`.
+    /// How long the proxy may take at shutdown to finish the responses that it is sending. Default: `300`.
+    /// Chart: `proxy.terminationGracePeriodSeconds`.
     drain_seconds: Option<u64>,
 }
 

@@ -63,9 +63,9 @@ pub struct NodeAddress {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProxyDaemonSet {
-    /// The proxies' namespace, whose pods are skipped. Chart: `proxy.namespaceOverride`.
+    /// The namespace of the proxies. Its pods are never rewritten. Chart: `proxy.namespaceOverride`.
     pub namespace: String,
-    /// The proxies' DaemonSet. Chart: fixed.
+    /// The name of the DaemonSet of the proxies. Chart: fixed.
     pub daemonset: String,
 }
 
@@ -88,28 +88,31 @@ pub enum ConfigError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
-    /// For the API server. Chart: `webhook.port`.
+    /// The address at which the API server calls the webhook. Chart: `webhook.port`.
     listen: SocketAddr,
-    /// For `/livez`, `/readyz` and `/metrics`. Chart: `webhook.metricsPort`.
+    /// The address that serves `/livez`, `/readyz` and `/metrics`. Chart: `webhook.metricsPort`.
     admin: SocketAddr,
-    /// The release's namespace, whose pods are skipped. Chart: fixed.
+    /// The namespace of the Helm release. Its pods are never rewritten. Chart: fixed.
     namespace: String,
-    /// Port in rewritten images. Default: `7439`. Chart: `proxy.hostPort`.
+    /// The port of the proxies, as in the rewritten image `localhost:7439/nginx`. Default: `7439`.
+    /// Chart: `proxy.hostPort`.
     proxy_port: Option<u16>,
-    /// Number of webhook pods. It is accepted, but has no effect. Default: `1`. Chart: `webhook.replicas`.
+    /// The number of webhook pods. The key is accepted, but has no effect. Default: `1`. Chart: `webhook.replicas`.
     replicas: Option<NonZeroUsize>,
-    /// The policy file. Chart: fixed.
+    /// The policy file, which says which pods and images are rewritten. Chart: fixed.
     policy_file: PathBuf,
     serving: CertificateFiles,
     tls: Option<TlsFiles>,
-    /// Known cache nodes. This key or `seeds` is required. Chart: `registry.replicas`.
+    /// The cache nodes that the webhook knows when it starts. You must set this key or `seeds`.
+    /// Chart: `registry.replicas`.
     #[serde(default)]
     nodes: Vec<RawNode>,
-    /// gRPC URLs of any cache node.
+    /// URLs that lead to the gRPC port of any cache node, for finding the cache nodes that `nodes` does not list.
     #[serde(default)]
     seeds: Vec<String>,
     proxy: ProxyDaemonSet,
-    /// Lets pods fall back to prefetched images while the cache is down. Chart: `prefetch.enabled`.
+    /// Lets a pod whose direct pull fails use a prefetched image on its node, even while the cache nodes are down.
+    /// Chart: `prefetch.enabled`.
     #[serde(default)]
     prefetch: bool,
 }
@@ -117,9 +120,9 @@ struct RawConfig {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawNode {
-    /// Its number.
+    /// The number of that cache node.
     ordinal: u32,
-    /// Its gRPC URL.
+    /// The URL of the gRPC port of that cache node.
     grpc: String,
 }
 

@@ -69,26 +69,28 @@ pub enum PolicyError {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawPolicy {
-    /// Namespaces that are not rewritten. Chart: `controllers.webhook.ignoredNamespaces`, `fallbackNamespaces`.
+    /// The namespaces whose pods are not rewritten.
+    /// Chart: `controllers.webhook.ignoredNamespaces`, `fallbackNamespaces`.
     #[serde(default)]
     ignored_namespaces: BTreeSet<String>,
-    /// Regexes of images that are not rewritten. Chart: `controllers.webhook.ignoredImages`.
+    /// Images that match one of these regular expressions are not rewritten.
+    /// Chart: `controllers.webhook.ignoredImages`.
     #[serde(default)]
     ignored_images: Vec<String>,
-    /// Regexes of the only images that are rewritten; all if empty. Chart: `controllers.webhook.acceptedImages`.
+    /// If this list is not empty, only images that match one of these regular expressions are rewritten.
+    /// Chart: `controllers.webhook.acceptedImages`.
     #[serde(default)]
     accepted_images: Vec<String>,
-    /// Skips images with the policy `Always`, or with no policy and the tag `latest`.
+    /// Does not rewrite an image if its pull policy is `Always`, or if it has no pull policy and the tag `latest`.
     /// Chart: `controllers.webhook.ignorePullPolicyAlways`.
     #[serde(default)]
     ignore_pull_policy_always: bool,
-    /// Owners whose pods are skipped, as `group/Kind`.
+    /// A pod is not rewritten if its owner is of one of these kinds. Write each kind as `group/Kind`.
     /// Default: `["postgresql.cnpg.io/Cluster", "nifi.konpyutaika.com/NifiCluster", "nifi.orange.com/NifiCluster",
-    /// "kafka.banzaicloud.io/KafkaCluster"]`.
-    /// Chart: `controllers.webhook.skipOwners`.
+    /// "kafka.banzaicloud.io/KafkaCluster"]`. Chart: `controllers.webhook.skipOwners`.
     skip_owners: Option<Vec<String>>,
-    /// Labels whose pods are skipped, as `KEY` or `KEY=VALUE`. Default: `["cnpg.io/podRole"]`.
-    /// Chart: `controllers.webhook.skipLabels`.
+    /// A pod is not rewritten if it has one of these labels. Write each label as `KEY` or `KEY=VALUE`.
+    /// Default: `["cnpg.io/podRole"]`. Chart: `controllers.webhook.skipLabels`.
     skip_labels: Option<Vec<String>>,
 }
 

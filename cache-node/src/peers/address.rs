@@ -6,13 +6,13 @@ use serde::Deserialize;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerAddress {
-    /// Its number, from 0.
+    /// The number of that cache node, counted from 0.
     pub ordinal: u32,
-    /// Its gRPC URL.
+    /// The URL of the gRPC port of that cache node.
     pub grpc: String,
-    /// Its registry URL.
+    /// The URL of the registry port of that cache node.
     pub registry: String,
-    /// Its admin URL.
+    /// The URL of the admin port of that cache node.
     #[serde(default)]
     pub admin: Option<String>,
 }
@@ -21,11 +21,11 @@ pub struct PeerAddress {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AddressPattern {
-    /// gRPC port.
+    /// The URL of the gRPC port.
     grpc: String,
-    /// Registry port.
+    /// The URL of the registry port.
     registry: String,
-    /// Admin port.
+    /// The URL of the admin port.
     admin: Option<String>,
 }
 

@@ -11,7 +11,7 @@ use serde::Deserialize;
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawAccess {
-    /// The cache nodes' access rules. Reloaded. Chart: `access.rules`.
+    /// The same access rules as the cache nodes have. They are reloaded. Chart: `access.rules`.
     #[serde(default)]
     pub(super) rules: Vec<WrittenAccessRule>,
 }

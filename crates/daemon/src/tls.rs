@@ -37,11 +37,11 @@ const FIRST_LOAD_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
-    /// CA of kuik's components. Chart: fixed.
+    /// The certificate of the CA that signs the certificates of all of kuik's components. Chart: fixed.
     pub ca: PathBuf,
-    /// This component's PEM certificate chain. Chart: fixed.
+    /// The certificate chain of this component, in PEM format. Chart: fixed.
     pub cert: PathBuf,
-    /// Its key. Chart: fixed.
+    /// The private key of this component's certificate. Chart: fixed.
     pub key: PathBuf,
 }
 

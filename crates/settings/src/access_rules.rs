@@ -18,14 +18,14 @@ const ANY_TAG: &str = "X";
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WrittenAccessRule {
-    /// Repositories that the rule makes private, such as `registry.corp/team/*`.
+    /// The repositories that the rule makes private, such as `registry.corp/team/*`.
     repositories: String,
-    /// Namespaces that may use them without a pull secret; `*` matches any characters.
+    /// The namespaces that may use these repositories without a pull secret. `*` matches any characters.
     namespaces: Vec<String>,
-    /// Accounts that may pull them from the shared port. Default: none.
+    /// The accounts that may pull these repositories from the shared port. Default: none.
     #[serde(default)]
     accounts: Vec<String>,
-    /// The cloud that issues tokens for them: `aws`, `gcp` or `azure`.
+    /// The cloud from which the cache gets its tokens for these repositories: `aws`, `gcp` or `azure`.
     credentials: Option<String>,
 }
 

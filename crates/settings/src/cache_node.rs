@@ -25,10 +25,11 @@ pub const SCRUB_INTERVAL_SECONDS: RangeInclusive<u64> = 10..=365 * 24 * 3600;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct FillSettings {
-    /// Timeout for a layer download that receives nothing. Default: the `upstream` timeouts.
+    /// How long the download of a layer may receive nothing before it times out. Default: the `upstream` timeouts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_progress_seconds: Option<NonZeroU64>,
-    /// Concurrent downloads, of half a MiB of memory each; further ones wait. Half are reserved for waiting clients. Default: `256`.
+    /// The number of downloads that may run at once. Further downloads wait. Each download takes about half a MiB of
+    /// memory. Half of the number is reserved for downloads that a client is waiting for. Default: `256`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_flight_max: Option<NonZeroUsize>,
 }
@@ -37,31 +38,36 @@ pub struct FillSettings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageSettings {
-    /// Maximum size of the data directory, at least 192 MiB. Chart: `registry.persistence.quota`.
+    /// The maximum size of the data directory. It must be at least 192 MiB. Chart: `registry.persistence.quota`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "quota")]
     pub quota_bytes: Option<u64>,
-    /// Share of the file system that blobs leave to other programs, at most 90. Default: `0`. Chart: fixed (20 in an emptyDir).
+    /// The percentage of the file system that the cache leaves free for other programs, at most 90. Default: `0`.
+    /// Chart: fixed (20 in an emptyDir).
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "free_percent")]
     pub leave_free_percent: Option<u8>,
-    /// Rate of making missing replicas, at least 1000000. Small caches and awaited blobs go faster.
-    /// Default: `50000000`. Chart: `registry.copyBytesPerSecond`.
+    /// The rate at which this cache node copies missing replicas from other cache nodes, at least 1000000. A small
+    /// cache, and a blob that a client is waiting for, are copied faster. Default: `50000000`.
+    /// Chart: `registry.copyBytesPerSecond`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "copy_rate")]
     pub copy_bytes_per_second: Option<NonZeroU64>,
-    /// Grace period of a removed image. Default: `3600`. Chart: `registry.unusedGrace`.
+    /// How long a removed image stays in the cache before it is deleted. Default: `3600`.
+    /// Chart: `registry.unusedGrace`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unused_grace_seconds: Option<u64>,
-    /// Expiry of images that are not used, pinned or desired. Chart: fixed (30 days).
+    /// The time without a use after which an image expires, unless it is pinned or has a CachedImage. If unset, such
+    /// images do not expire. Chart: fixed (30 days).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unused_expiry_seconds: Option<NonZeroU64>,
     /// Whether an image expires or is evicted only if its registry still has it. Default: `true`.
     /// Chart: `registry.keepOnlyCopies`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_only_copies: Option<bool>,
-    /// Earlier versions kept per tag. Default: `2`. Chart: `registry.versionsKept`.
+    /// The number of earlier images of each tag that the cache keeps, so that the tag can be rolled back. Default: `2`.
+    /// Chart: `registry.versionsKept`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub versions_kept: Option<u32>,
-    /// Time to check all blobs: 10 to 31536000, or 0 for never. Default: `1728000` (20 days).
-    /// Chart: `registry.scrubDays`.
+    /// The time within which this cache node checks all its blobs against their digests: 10 to 31536000. 0 turns these
+    /// checks off. Default: `1728000` (20 days). Chart: `registry.scrubDays`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scrub_interval")]
     pub scrub_interval_seconds: Option<u64>,
 }

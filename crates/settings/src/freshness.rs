@@ -69,21 +69,24 @@ pub struct LenientPolicies {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WrittenPolicies {
-    /// When tags are checked: `always`, `never` or `after: TIME`. Default: `"always"`. Chart: `freshness.default`.
+    /// When a pull checks a cached tag at its source registry: `always`, `never`, or `after: TIME` since the last
+    /// check. Default: `"always"`. Chart: `freshness.default`.
     default: Option<String>,
-    /// Exceptions, at most 1000. Chart: `freshness.rules`.
+    /// Rules that give some images another policy than the default, at most 1000. The first matching rule applies.
+    /// Chart: `freshness.rules`.
     #[serde(default)]
     rules: Vec<WrittenPolicy>,
-    /// How often to do what `kuik check` does, such as `"24h"`. Default: none. Chart: `freshness.checkInterval`.
+    /// How often the cache checks that the registries still have the images in use, as `kuik check` does. An example is
+    /// `"24h"`. Default: none. Chart: `freshness.checkInterval`.
     check_interval: Option<String>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WrittenPolicy {
-    /// Images that the rule matches.
+    /// The images that the rule applies to, such as `ghcr.io/team/*`.
     pattern: String,
-    /// Their policy.
+    /// The policy for these images: `always`, `never` or `after: TIME`.
     policy: String,
 }
 

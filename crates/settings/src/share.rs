@@ -17,27 +17,31 @@ const BYTES_PER_SECOND_MIN: u64 = 1_000_000;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ShareSettings {
-    /// Address of the shared port. Chart: `listenAddress`, port 5003.
+    /// The address of the shared port, which serves clients outside the cluster. Chart: `listenAddress`, port 5003.
     pub listen: SocketAddr,
-    /// The only registries that it serves, as exact hosts. Chart: `share.registries`.
+    /// The registries whose images the shared port serves. List exact hosts, not patterns. Chart: `share.registries`.
     pub registries: Vec<String>,
-    /// Has a file for each account, with a token of at least 32 characters. Reloaded. Chart: `share.accountsSecret`.
+    /// A directory with one file for each account. The file has the name of the account, and contains a token of at
+    /// least 32 characters. The directory is reloaded. Chart: `share.accountsSecret`.
     pub accounts_dir: Option<PathBuf>,
-    /// Serves public images without a login, and with an unknown one. Chart: `share.anonymous`.
+    /// Serves public images to clients that send no login, or a login that kuik does not know.
+    /// Chart: `share.anonymous`.
     #[serde(default)]
     pub anonymous: bool,
-    /// Its PEM certificate chain. Reloaded. Chart: `share.tlsSecret`.
+    /// The certificate chain of the shared port, in PEM format. It is reloaded. Chart: `share.tlsSecret`.
     pub cert: Option<PathBuf>,
-    /// The key of that certificate. Chart: `share.tlsSecret`.
+    /// The private key of that certificate. Chart: `share.tlsSecret`.
     pub key: Option<PathBuf>,
-    /// Serves without TLS, for a reverse proxy that adds it. Chart: `share.plainHttp`.
+    /// Serves plain HTTP, for use behind a reverse proxy that adds TLS. Chart: `share.plainHttp`.
     #[serde(default)]
     pub plain_http: bool,
-    /// Connections to each cache node; further ones are closed. Default: at most 512. Chart: `share.connectionsMax`.
+    /// The number of connections that the shared port of each cache node accepts. Further connections are closed.
+    /// Default: at most 512. Chart: `share.connectionsMax`.
     pub connections_max: Option<NonZeroU16>,
-    /// Limit of the rate at which each cache node sends blobs, at least 1000000. Chart: `share.bytesPerSecond`.
+    /// The highest rate at which each cache node sends blobs on the shared port, at least 1000000.
+    /// Chart: `share.bytesPerSecond`.
     pub bytes_per_second: Option<u64>,
-    /// Lets several cache nodes on one machine use this address, as those of `kuik up` do.
+    /// Lets several cache nodes on one machine listen on the same address, as the cache nodes of `kuik up` do.
     #[serde(default)]
     pub reuse_port: bool,
 }

@@ -29,11 +29,13 @@ pub struct PeersConfig {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawPeers {
-    /// For other proxies. With `[::]`, they use the address in `KUIK_NODE_ADDRESS`. Chart: `peers.port`.
+    /// The address at which other proxies fetch layers from this proxy. If it is `[::]`, they connect to the address in
+    /// the environment variable `KUIK_NODE_ADDRESS`. Chart: `peers.port`.
     listen: SocketAddr,
-    /// containerd's content store. If unset, the proxy only receives. Chart: `peers.contentStore`.
+    /// The directory of containerd's content store, from which the proxy sends layers. If unset, the proxy receives
+    /// layers from other proxies, but sends none. Chart: `peers.contentStore`.
     content_store: Option<PathBuf>,
-    /// Proxies to which each proxy sends a layer, from 1 to 16. Default: `3`. Chart: `peers.fanOut`.
+    /// The number of proxies to which each proxy sends a layer, from 1 to 16. Default: `3`. Chart: `peers.fanOut`.
     fan_out: Option<u8>,
 }
 

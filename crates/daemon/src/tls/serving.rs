@@ -19,9 +19,10 @@ use crate::tls::{self, TlsError};
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CertificateFiles {
-    /// Certificate for the API server; may appear late, and is reloaded. Chart: fixed.
+    /// The certificate that the webhook presents to the API server. The file need not exist at startup, and is
+    /// reloaded. Chart: fixed.
     pub cert: PathBuf,
-    /// Its key. Chart: fixed.
+    /// The private key of that certificate. Chart: fixed.
     pub key: PathBuf,
 }
 

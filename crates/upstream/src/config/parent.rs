@@ -9,9 +9,10 @@ use super::{BaseUrl, ConfigError, HostRule, Mirror};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawParent {
-    /// Address of its shared port. Its login and TLS settings are those of that host.
+    /// The URL of the parent's shared port. kuik uses the credentials and the TLS settings that are configured for
+    /// the host in that URL.
     url: String,
-    /// The registries whose images come from it, as exact hosts.
+    /// The registries whose images come from the parent. List exact hosts, not patterns.
     registries: Vec<String>,
 }
 

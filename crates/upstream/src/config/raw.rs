@@ -21,25 +21,29 @@ const API_SERVER: [&str; 2] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PO
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RawUpstreamConfig {
-    /// Settings by host, named as in image references (`registry.corp:5000`) or by URL. Chart: `upstream.hosts`.
+    /// Settings for single registries. Name a registry as in an image reference (`registry.corp:5000`), or by its URL.
+    /// Chart: `upstream.hosts`.
     pub hosts: BTreeMap<String, RawHostRule>,
-    /// Hosts that are never contacted, in which `*` matches anything. Chart: `upstream.offline`.
+    /// The registries that kuik never contacts. `*` in a host matches any characters. Chart: `upstream.offline`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub offline: Vec<String>,
-    /// Another kuik, which cache nodes ask for content before its source registry. Chart: `upstream.parent`.
+    /// The parent cache: another kuik, which the cache nodes ask for content before they ask the source registry.
+    /// Chart: `upstream.parent`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<RawParent>,
-    /// A Docker `config.json`. Reloaded. Chart: `upstream.credentialsSecret`.
+    /// A file with credentials for registries, in the format of the `config.json` of Docker. It is reloaded.
+    /// Chart: `upstream.credentialsSecret`.
     pub credentials_file: Option<PathBuf>,
-    /// Ignores `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
+    /// Ignores the environment variables `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
     pub ignore_proxy_environment: bool,
-    /// Timeout for connecting. Default: `30000`.
+    /// How long kuik waits for a connection to a registry. Default: `30000`.
     pub connect_timeout_ms: Option<u64>,
-    /// Timeout until a response begins, connecting included. Default: `240000`, or the longest other timeout.
+    /// How long kuik waits until the response of a registry begins, including the time to connect.
+    /// Default: `240000`, or the longest other timeout.
     pub header_timeout_ms: Option<u64>,
-    /// Timeout for more data of a response. Default: `30000`.
+    /// How long kuik waits for more data after a response has begun. Default: `30000`.
     pub no_progress_timeout_ms: Option<u64>,
-    /// The `User-Agent` header. Default: kube-image-keeper/VERSION.
+    /// The `User-Agent` header that kuik sends to registries. Default: kube-image-keeper/VERSION.
     pub user_agent: Option<String>,
     /// The file of this section, for messages.
     #[serde(skip)]
@@ -58,27 +62,31 @@ struct UpstreamSection {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RawHostRule {
-    /// Address of its API; `kuik up --upstream` overrides it. Default: the host, with `https://`.
+    /// The address of the registry's API. `kuik up --upstream` overrides it. Default: the host, with `https://`.
     /// Chart: `upstream.hosts`, `insecureRegistries`.
     pub url: Option<String>,
-    /// URLs of other registries with its images, for when it fails. Chart: `upstream.hosts`.
+    /// The URLs of other registries that have the same images. kuik uses them when this registry fails.
+    /// Chart: `upstream.hosts`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub mirrors: Vec<String>,
-    /// Accepts any certificate. Chart: `upstream.hosts`, `insecureRegistries`.
+    /// Accepts any TLS certificate from this registry, without verifying it.
+    /// Chart: `upstream.hosts`, `insecureRegistries`.
     pub insecure: bool,
-    /// CAs besides the system's.
+    /// Files with CA certificates that are trusted for this registry, in addition to the CAs of the system.
     pub ca_files: Vec<PathBuf>,
-    /// Client certificate and chain.
+    /// The client certificate that kuik presents to this registry, with its chain.
     pub client_certificate: Option<PathBuf>,
-    /// Its key.
+    /// The private key of the client certificate.
     pub client_key: Option<PathBuf>,
-    /// Token servers in other domains that get its credentials: host, `host:port` or URL.
+    /// The token servers in other domains to which kuik may send the credentials for this registry. Write each as a
+    /// host, `host:port` or URL.
     pub realms: Vec<String>,
-    /// Limit of each cache node's connections for blobs. A blob that a client waits for always gets one.
-    /// Chart: `upstream.hosts`.
+    /// The highest number of connections over which each cache node downloads blobs from this registry. A blob that a
+    /// client is waiting for gets one connection even beyond this limit. Chart: `upstream.hosts`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections_max: Option<usize>,
-    /// Limit of each cache node's rate for blobs that no client waits for, at least 100000. Chart: `upstream.hosts`.
+    /// The highest rate at which each cache node downloads, from this registry, blobs that no client is waiting for. It
+    /// must be at least 100000. Chart: `upstream.hosts`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub background_bytes_per_second: Option<u64>,
 }
