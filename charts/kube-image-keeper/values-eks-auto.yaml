@@ -1,15 +1,15 @@
-# For EKS with Auto Mode, which replaces every machine within two weeks and has no StorageClass.
-# Images of ECR also need an access rule, see docs/guides/cloud-registries.md.
-# Tested: rendered and validated. Only read: everything about EKS, in its documentation.
+# Values for EKS with Auto Mode, which replaces every machine within two weeks and comes without a StorageClass.
+# To cache images from ECR, you also need an access rule, see docs/guides/cloud-registries.md.
+# This file is rendered and validated by tests, but has not run on EKS. What it says about EKS is from the documentation of EKS.
 
-# Auto Mode's runtime asks no mirror for layers.
+# Mirror mode does not work here, because Auto Mode's container runtime never asks a mirror for layers.
 mode: rewrite
 registry:
   persistence:
-    # Volumes outlive machines, even if several expire together.
+    # With volumes, the cached images survive even if Auto Mode replaces several machines at once.
     enabled: true
     storageClass: kube-image-keeper
-# A later values file with extraObjects replaces this list, so repeat the class there.
+# If a later values file also sets extraObjects, it replaces this list. In that case, repeat the StorageClass in that file.
 extraObjects:
   - apiVersion: storage.k8s.io/v1
     kind: StorageClass

@@ -1,5 +1,5 @@
-# For clusters where the cache must survive the loss of a zone: five cache nodes on five different nodes, each with its own
-# volume, and more replicas and resources for the rest.
+# Values for clusters where the cache must survive the loss of a zone. They run five larger cache nodes on five different machines,
+# each with its own volume, and three pods each of the webhook and the controllers. To install with them:
 #   make install REGISTRY=registry.example/team ARGS="--values charts/kube-image-keeper/values-ha.yaml"
 registry:
   replicas: 5

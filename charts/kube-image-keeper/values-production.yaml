@@ -1,6 +1,6 @@
-# For production: three cache nodes with a volume each, on three different machines.
-# Needs a default StorageClass, or a name in registry.persistence.storageClass.
-# Tested: installed on the test cluster. The sizes are a starting point, see docs/guides/storage.md.
+# Values for production: three cache nodes with a volume each, on three different machines.
+# The cluster needs a default StorageClass, unless you name a class in registry.persistence.storageClass.
+# Tests install kuik with this file. The sizes are a starting point, see docs/guides/storage.md.
 registry:
   persistence:
     enabled: true
@@ -19,5 +19,5 @@ registry:
       memory: 512Mi
 controllers:
   webhook:
-    # System pods pull directly, and fall back to the cache if their registry is down.
+    # The pods in kube-system pull directly, and fall back to the cache if their registry is down.
     fallbackNamespaces: [kube-system]

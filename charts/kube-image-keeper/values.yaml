@@ -1,16 +1,24 @@
-# Values of kube-image-keeper. The chart accepts every key of kube-image-keeper v1, and lists the ones that have no effect in
-# the notes after an install. `# --` starts a description; the table in README.md is generated from them.
+# Values of kube-image-keeper (kuik). Each component has a section:
+#   registry     the cache nodes, which store the images
+#   proxy        the pod on every node through which the container runtime pulls, at localhost:7439
+#   webhook      rewrites the images of new pods, so that they are pulled through the proxy
+#   controllers  manage CachedImages and certificates, and read pull secrets
+#   registryUI   the web page
+# `<fullname>` stands for the prefix of all object names, see `fullnameOverride`.
+#
+# The chart also accepts every key of kube-image-keeper v1. The notes after an install list the keys that you have set and
+# that have no effect. `# --` starts the description of a value, and the table in README.md is generated from these descriptions.
 
 global:
   # -- Registry for all images of this chart; overrides `image.registry`
   imageRegistry: ""
-  # -- Pull secrets for all pods, in addition to their own
+  # -- Pull secrets for all pods of this chart, in addition to each component's `imagePullSecrets`
   imagePullSecrets: []
   # -- Labels for all objects
   commonLabels: {}
   # -- Node selector for all pods except the proxies
   nodeSelector: {}
-  # -- Tolerations for all pods, in addition to their own
+  # -- Tolerations for all pods of this chart, in addition to each component's `tolerations`
   tolerations: []
   # -- Number of old ReplicaSets and revisions to keep for a rollback
   revisionHistoryLimit: 10
@@ -23,13 +31,13 @@ fullnameOverride: ""
 clusterDomain: cluster.local
 # -- Kubernetes version to render for; overrides the server's version
 kubeVersion: ""
-# -- Lets OpenShift choose the pods' user and group ids, and requests host network access from it: `auto` (if the cluster has OpenShift's API), `true`, `false`. With `helm template`, pass `--api-versions security.openshift.io/v1` or set `true`
+# -- Adapts the chart to OpenShift: OpenShift chooses the user and group ids of the pods, and the chart requests access to the host network. `auto` does so if the cluster has OpenShift's API; `true` and `false` override that. With `helm template`, pass `--api-versions security.openshift.io/v1` or set `true`
 openshift: auto
 # -- Address that all pods listen on: `[::]` means all IPv6 and IPv4 addresses, `0.0.0.0` all IPv4 addresses
 listenAddress: "[::]"
 
 image:
-  # -- Registry of the image; one image contains all components. `kuik.invalid` cannot exist: `make install` and published charts replace it. With another repository, it stands for `ghcr.io`
+  # -- Registry of kuik's image, which contains all components. The default `kuik.invalid` is a placeholder that `make install` and published charts replace. If you keep the placeholder but change `image.repository`, the chart uses `ghcr.io`
   registry: kuik.invalid
   # -- Repository of the image
   repository: kube-image-keeper/kube-image-keeper-ha
@@ -40,81 +48,81 @@ image:
   # -- Pull policy of the image
   pullPolicy: IfNotPresent
 
-# -- Days after which an unused image's CachedImage is deleted if its registry still has the image, or earlier while the cache nodes' disks are full; its blobs leave the disks an hour later (`registry.unusedGrace`)
+# -- Days after which the CachedImage of an unused image is deleted, provided that its registry still has the image. It is deleted earlier if the disks of the cache nodes are full. The image's layers leave the disks an hour later (`registry.unusedGrace`)
 cachedImagesExpiryDelay: 30
-# -- Architectures to cache ahead of time: `[auto]` (those of the cluster's Linux nodes) or a list. Other architectures are fetched on demand
+# -- Architectures for which an image is cached before anybody pulls it: a list, or `[auto]` for the architectures of the cluster's Linux nodes. Other architectures are cached when they are pulled
 architectures: [auto]
-# -- Source registries whose certificate is not verified, as `host` or `host:port`, or as `http://host:port` for plain HTTP
+# -- Registries whose certificate kuik does not verify, as `host` or `host:port`. For a registry with plain HTTP, write `http://host:port`
 insecureRegistries: []
-# -- Secret with CA certificates to trust in addition to the system's, and its keys: `{secretName: ..., keys: [...]}`. The proxies need the same Secret in their own namespace. Pods start even if the Secret is missing. Changes take effect within minutes
+# -- CA certificates to trust in addition to the system's, as the name of a Secret and its keys: `{secretName: ..., keys: [...]}`. The proxies need a copy of the Secret in their own namespace. Pods start even if the Secret is missing. Changes take effect within minutes
 rootCertificateAuthorities: {}
 
 upstream:
-  # -- Settings of source registries, by host: `url`, `mirrors`, `insecure`, `realms`, `connections_max`, `background_bytes_per_second` (docs/guides/source-registries.md)
+  # -- Settings for the registries that your images come from, by host: `url`, `mirrors`, `insecure`, `realms`, `connections_max`, `background_bytes_per_second` (docs/guides/source-registries.md)
   hosts: {}
-  # -- Source registries that kuik never contacts, such as `[builds.internal]`, or `["*"]` in an air gap. Their images come from `kubectl kuik load` (docs/guides/air-gap.md)
+  # -- Registries that kuik never contacts, such as `[builds.internal]`, or `["*"]` in an air gap. You put their images into the cache with `kubectl kuik load` (docs/guides/air-gap.md)
   offline: []
-  # -- Another kuik that the cache nodes ask before these source registries: `{url: "https://kuik.corp:5003", registries: [docker.io]}`. Its login goes into `credentialsSecret` (docs/guides/share.md)
+  # -- Another kuik, the parent, from which the cache nodes download the images of the listed registries before they try these registries: `{url: "https://kuik.corp:5003", registries: [docker.io]}`. Put the login for the parent into `upstream.credentialsSecret` (docs/guides/share.md)
   parent: {}
-  # -- Secret with the cache nodes' own credentials for source registries, such as a paid Docker Hub account or a company registry. Type `kubernetes.io/dockerconfigjson` (or the older `kubernetes.io/dockercfg`), in the release's namespace. Every namespace can use the images that these credentials give access to. Changes take effect within minutes
+  # -- Secret with the cache nodes' own credentials for registries, such as a paid Docker Hub account or a company registry. The Secret must be in the release's namespace, and have the type `kubernetes.io/dockerconfigjson` or the older `kubernetes.io/dockercfg`. Every namespace can use the images that these credentials give access to, unless `access.rules` restricts them. Changes take effect within minutes
   credentialsSecret: ""
 
 access:
-  # -- Makes repositories private to namespaces, which need no pull secret; the first match applies. With `credentials` (`aws`, `gcp` or `azure`), the cache nodes log in with their pod's identity: `[{repositories: "corp.azurecr.io/*", namespaces: ["shop-*"], credentials: azure}]` (docs/guides/cloud-registries.md). `accounts` may pull them from the shared port. Changes take effect within minutes
+  # -- Access rules. A rule makes repositories private, and names the namespaces that may use them without a pull secret: `[{repositories: "corp.azurecr.io/*", namespaces: ["shop-*"], credentials: azure}]`. The first matching rule applies. With `credentials` (`aws`, `gcp` or `azure`), the cache nodes log in with the cloud identity of their pods (docs/guides/cloud-registries.md). `accounts` names the accounts that may pull the repositories from the shared port (`share`). Changes take effect within minutes
   rules: []
-  # -- Lets `aws` and `azure` use the identity of the machine if the cache nodes have none
+  # -- Lets access rules with `credentials: aws` or `azure` use the cloud identity of the machine if the pods of the cache nodes have no identity
   instanceCredentials: false
 
 share:
-  # -- Opens a read-only port for CI runners, laptops and other clusters, for exactly these registries, such as `[docker.io]` (docs/guides/share.md)
+  # -- Opens the shared port, a read-only port from which CI runners, laptops and other clusters can pull. It serves only the registries in this list, such as `[docker.io]`. If the list is empty, the port is closed (docs/guides/share.md)
   registries: []
-  # -- Secret with a key for each account, whose value is a token of at least 32 characters. Changes take effect within minutes
+  # -- Secret with the accounts of the shared port. Each key is the name of an account, and its value is a token of at least 32 characters. Changes take effect within minutes
   accountsSecret: ""
-  # -- Serves public images without a login, as Docker's `registry-mirrors` need
+  # -- Serves public images on the shared port without a login. Docker's `registry-mirrors` setting needs this
   anonymous: false
-  # -- Secret of type `kubernetes.io/tls` with the certificate of the port
+  # -- Secret of type `kubernetes.io/tls` with the certificate of the shared port
   tlsSecret: ""
-  # -- Serves without TLS, for an Ingress that adds it
+  # -- Serves the shared port without TLS, for use behind an Ingress that terminates TLS
   plainHttp: false
-  # -- Connections to each cache node
+  # -- Maximum number of connections to the shared port of each cache node
   connectionsMax: 512
-  # -- Limit of the rate at which each cache node sends on this port, at least 1000000; 0 for none
+  # -- Maximum rate at which each cache node sends on the shared port, in bytes per second: at least 1000000, or 0 for no limit
   bytesPerSecond: 0
   service:
-    # -- Type of the Service `<fullname>-share`
+    # -- Type of the shared port's Service, `<fullname>-share`
     type: ClusterIP
-    # -- Its port
+    # -- Port of the Service
     port: 5003
-    # -- Its port on the nodes; 0 lets Kubernetes choose
+    # -- NodePort of the Service; 0 lets Kubernetes choose
     nodePort: 0
-    # -- Its annotations, as for an internal load balancer
+    # -- Annotations of the Service, for example to get an internal load balancer
     annotations: {}
-    # -- The networks that may reach its load balancer
+    # -- Networks that may reach the Service's load balancer
     loadBalancerSourceRanges: []
 
 freshness:
-  # -- When to check a cached tag at its source registry: `always` (one HEAD request per pull), `after: 10m`, `never`
+  # -- When a pull of a cached tag asks the registry whether the tag has moved: `always` (one HEAD request per pull), `after: 10m` (if the last check is older than that) or `never`
   default: always
-  # -- Exceptions; the first match applies: `[{pattern: "docker.io/library/*:1.*", policy: "after: 1h"}]`
+  # -- Exceptions to `freshness.default` for some images: `[{pattern: "docker.io/library/*:1.*", policy: "after: 1h"}]`. The first matching rule applies
   rules: []
-  # -- How often to ask the source registries whether they still have the images in use, and to renew their dates of the last pull. Empty: only pulls and `kubectl kuik check` ask
+  # -- How often kuik asks the registries whether they still have the images in use. The check also renews the date of each image's last pull, so that a registry's retention rule does not delete the image. If empty, only pulls and `kubectl kuik check` ask the registries
   checkInterval: 24h
 
 # -- Log format: `json` or `text`
 logFormat: json
 
 crds:
-  # -- Installs and upgrades the CRDs of CachedImage and Repository
+  # -- Installs and upgrades the three CRDs: CachedImage, Repository and Prefetch
   install: true
-  # -- Keeps the CRDs, and all CachedImages and Repositories, when the release is uninstalled
+  # -- Keeps the CRDs, and with them all CachedImages, Repositories and Prefetches, when the release is uninstalled
   keep: true
 
 rbac:
-  # -- Creates the roles and role bindings. If false, create and bind them to the service accounts yourself
+  # -- Creates the roles and role bindings. If false, you have to create the roles and bind them to the service accounts yourself
   create: true
-  # -- Allows the controllers to read individual pull secrets (`get`, not `list`). If false, private images are not cached with pull secrets
+  # -- Allows the controllers to `get` Secrets by name, but not to `list` them, so that they can read the pull secrets of pods. If false, kuik cannot use pull secrets to cache private images
   pullSecrets: true
-  # -- Allows the webhook to create and update pods as a dry run, to find out whether other admission rules reject or change rewritten images. It then leaves the pod unchanged. If false, the webhook rewrites without that check, and such rules keep pods from starting
+  # -- Allows the webhook to create and update pods as a dry run. The dry run shows whether another admission policy or webhook would reject or change a pod with rewritten images, and kuik leaves such a pod unchanged. If false, the webhook rewrites pods without that check, and such a policy can keep pods from starting
   imagePolicies: true
 
 serviceAccount:
@@ -128,36 +136,36 @@ serviceAccount:
   extraLabels: {}
 
 certificates:
-  # -- Source of the internal TLS certificates: `self` (the controllers issue and renew them), `certManager`, `existing`
+  # -- Where the TLS certificates for the connections between kuik's components come from: `self` (the controllers issue and renew them), `certManager` (cert-manager does) or `existing` (you provide Secrets)
   mode: self
-  # -- With `certManager`: issuer to use instead of the chart's own. Must be a ClusterIssuer, unless the proxies are in the release's namespace
+  # -- With the mode `certManager`: an issuer to use instead of the issuer that the chart creates. It must be a ClusterIssuer, unless the proxies run in the release's namespace
   issuerRef: {}
-  # -- With `existing`: PEM of the CA that signed the webhook's certificate, in base64
+  # -- With the mode `existing`: PEM of the CA that signed the webhook's certificate, in base64
   caBundle: ""
   existingSecrets:
-    # -- With `existing`: Secret of the cache nodes, with the keys ca.crt, tls.crt and tls.key
+    # -- With the mode `existing`: Secret of the cache nodes, with the keys ca.crt, tls.crt and tls.key
     registry: ""
-    # -- With `existing`: Secret of the proxies, in the proxies' namespace
+    # -- With the mode `existing`: Secret of the proxies, in the proxies' namespace
     proxy: ""
-    # -- With `existing`: Secret of the webhook
+    # -- With the mode `existing`: Secret of the webhook
     webhook: ""
-    # -- With `existing`: Secret of the controllers
+    # -- With the mode `existing`: Secret of the controllers
     controllers: ""
 
 networkPolicy:
-  # -- Creates NetworkPolicies that open the control port to kuik's own pods only. They do not apply to the proxies, which use the host network
+  # -- Creates NetworkPolicies that let only kuik's own pods reach the control port of the cache nodes. NetworkPolicies do not apply to the proxies, which use the host network
   enabled: true
-  # -- NetworkPolicy peers that may read health and metrics; everyone if empty
+  # -- Who may reach the ports for health and metrics, as a list of NetworkPolicy peers; everyone if empty
   metricsFrom: []
 
 priorityClassQuota:
-  # -- Creates a ResourceQuota that allows the critical priority classes; some clusters (GKE) require it
+  # -- Creates a ResourceQuota that allows kuik's pods to use the critical priority classes. Some clusters, such as GKE, require it
   create: true
 
 cleanup:
-  # -- Runs a job before an uninstall, to remove the webhook and restore the original images of waiting pods: `auto` (if the chart was rendered against a live cluster), `true`, `false`
+  # -- Runs a job before an uninstall. The job removes the webhook, and gives pods that wait for an image their original image back. `auto` runs the job if Helm could query the cluster when it rendered the chart, which `helm template` and Argo CD cannot; `true` and `false` override that
   enabled: auto
-  # -- Stops the first uninstall if running pods have `imagePullPolicy: Always`, because they could not restart without kuik. The job names the pods, and a second uninstall continues
+  # -- Stops the first attempt to uninstall if running pods have a rewritten image and `imagePullPolicy: Always`, because these pods could not restart without kuik. The job names the pods. A second attempt goes ahead
   warnFirst: true
   # -- Timeout of the job, in seconds
   activeDeadlineSeconds: 120
@@ -172,48 +180,48 @@ cleanup:
       memory: 128Mi
 
 ownImage:
-  # -- NodePort, from 30000 to 32767, on which the cache serves kuik's own image and nothing else. New nodes can then pull it even if its registry is down. 0 disables it
+  # -- NodePort, from 30000 to 32767, on which the cache serves kuik's own image and nothing else. New nodes can then pull kuik's image even if its registry is down. 0 disables the port
   nodePort: 0
 
-# -- How pulls reach the cache: `rewrite` (a webhook changes the images of pods), `mirror` (container runtimes use the proxies as mirrors, and no pod is changed), or `both`, to switch between them (docs/guides/mirror.md)
+# -- How pulls reach the cache. `rewrite`: a webhook changes the images of new pods to `localhost:7439/...`. `mirror`: the container runtimes use kuik as a registry mirror, and no pod is changed. `both`: does both, which you need while you switch from one mode to the other (docs/guides/mirror.md)
 mode: rewrite
 
 mirror:
-  # -- Keeps kuik's entries in the runtimes' files, from a container that runs as root. Set it to false if the platform configures the mirror
+  # -- In mirror mode, writes kuik's mirror entry into the configuration of each node's container runtime, from a container that runs as root. Set it to false if you configure the mirror through your platform
   write: true
-  # -- Registries whose existing directories of containerd get kuik as their first mirror. Other registries with a directory bypass the cache
+  # -- Registries that already have a directory of their own in containerd's `config_path`, and in which kuik should insert itself as the first mirror. Other registries with such a directory bypass the cache
   prepend: []
-  # -- Registries that are always pulled directly
+  # -- Registries that the nodes always pull from directly in mirror mode
   skip: []
   containerd:
-    # -- containerd's `config_path` for registries, exactly as in its configuration; empty if no node has containerd
+    # -- containerd's `config_path` for registries, exactly as it is written in containerd's configuration. Set it to `""` if no node runs containerd
     configPath: /etc/containerd/certs.d:/etc/docker/certs.d
   crio:
-    # -- Registries that CRI-O pulls through the cache; public images only
+    # -- Registries that CRI-O pulls through the cache in mirror mode. This works only for public images
     registries: []
 
 peers:
-  # -- Lets proxies get large layers from one another, and read containerd's content store for that (docs/guides/peer-exchange.md)
+  # -- Turns on peer exchange: the proxies get large layers from one another, which takes load off the cache nodes. The proxies read containerd's content store for that (docs/guides/peer-exchange.md)
   enabled: false
-  # -- Proxies to which a proxy or a cache node sends the same layer, from 1 to 16. Use 1 if the network is no faster than one node's pull
+  # -- Number of proxies to which one proxy or cache node sends the same layer, from 1 to 16. Use 1 if a single pull already fills a node's network link
   fanOut: 3
-  # -- Port on every node for other proxies
+  # -- Port on every node at which a proxy serves the other proxies
   port: 7442
-  # -- containerd's content store on the nodes; if empty, proxies only receive
+  # -- Directory of containerd's content store on the nodes. If empty, the proxies receive layers but send none
   contentStore: /var/lib/containerd/io.containerd.content.v1.content
 
 zones:
-  # -- Lets proxies read layers from the cache nodes of their own zone (docs/guides/zones.md)
+  # -- Lets each proxy read layers from the cache nodes in its own zone (docs/guides/zones.md)
   localReads: true
 
 prefetch:
-  # -- Executes Prefetch objects, which pull images onto nodes before pods need them (docs/guides/prefetch.md). Allows the controllers to create and delete pods in the release's namespace
+  # -- Turns on prefetching: Prefetch objects then pull images onto nodes before pods need them (docs/guides/prefetch.md). This allows the controllers to create and delete pods in the release's namespace
   enabled: false
-  # -- Nodes that pull at the same time, over all Prefetches; if null, 20, or 300 with peer exchange
+  # -- Maximum number of nodes that prefetch at the same time, for all Prefetches together. If null, 20, or 300 with `peers.enabled`
   nodesAtOnce: null
-  # -- Tolerations of prefetch pods; the default tolerates all taints, as a Prefetch selects its nodes
+  # -- Tolerations of the pods that prefetch. The default tolerates all taints, because each Prefetch selects its own nodes
   tolerations: [{operator: Exists}]
-  # -- Priority class of prefetch pods; if empty, the chart creates one below the default priority
+  # -- Priority class of the pods that prefetch. If empty, the chart creates a class with less than the default priority
   priorityClassName: ""
   # -- Annotations of prefetch pods
   podAnnotations: {}
@@ -226,13 +234,13 @@ prefetch:
       # -- Memory request of each container
       memory: "0"
     limits:
-      # -- Memory limit of each container; starting one takes more than its program does
+      # -- Memory limit of each container. Starting the container needs more memory than the program in it does
       memory: 64Mi
 
 tests:
-  # -- Adds the pod that `helm test` runs: `auto`, `true`, `false`, as for `cleanup.enabled`
+  # -- Adds the pod that `helm test` runs. `auto` adds it if Helm could query the cluster when it rendered the chart; `true` and `false` override that
   enabled: auto
-  # -- Namespace in which the test creates a pod as a dry run; must be one whose pods are rewritten
+  # -- Namespace in which `helm test` creates a pod as a dry run. It must be a namespace whose pods kuik rewrites
   namespace: default
 
 prometheusRule:
@@ -240,7 +248,7 @@ prometheusRule:
   create: false
   # -- Labels of the PrometheusRule
   extraLabels: {}
-  # -- URL of docs/runbooks/alerts.md; each alert then links to its section
+  # -- URL at which you publish docs/runbooks/alerts.md. Each alert then links to its section of that page
   runbookUrl: ""
 
 grafanaDashboard:
@@ -251,23 +259,23 @@ grafanaDashboard:
   # -- Annotations of the ConfigMap
   annotations: {}
 
-# -- Additional objects to create; templates are evaluated
+# -- Additional Kubernetes objects to create. They may contain Helm templates
 extraObjects: []
 
 registry:
-  # -- Number of cache nodes. A fourth or sixth adds bandwidth and space, but tolerates no more failures. The number can be changed at any time, except during an upgrade from 0.1.0: no other pod restarts, and removed cache nodes hand over their replicas first. `null` leaves it to an autoscaler, but only with Helm
+  # -- Number of cache nodes, the pods that store the images. Four cache nodes have more bandwidth and space than three, but survive no more failures; the same holds for six and five. You can change the number at any time, unless CHANGELOG.md forbids it during an upgrade. No other pod restarts, and a cache node that is removed first hands its data over. `null` leaves the number to an autoscaler, which works with Helm but not with Argo CD
   replicas: 3
-  # -- Number of replicas of each blob, at most one per cache node
+  # -- Number of cache nodes that store each layer. Each such copy is called a replica, and a cache node has at most one replica of a layer
   copies: 3
-  # -- Maximum rate at which each cache node makes missing replicas, in bytes per second, such as `50M` or `50Mi`; at least `1M`. Lower it if copying after a change of the cache nodes takes bandwidth from other traffic. A change of this value restarts them one after the other, and without volumes each one copies all its blobs again. Empty: 50 MB/s
+  # -- Maximum rate at which each cache node copies missing layers from the other cache nodes, in bytes per second, such as `50M` or `50Mi`. The minimum is `1M`, and empty means 50 MB/s. Lower the rate if the copying after a change of the cache nodes takes bandwidth from other traffic. A change of this value restarts the cache nodes one after the other, and without volumes each cache node then copies all its layers again
   copyBytesPerSecond: ""
-  # -- How long an image stays in the cache after its CachedImage was deleted or has expired, such as `30m`, `1h` or `7d`. If it is used until then, it stays for longer. If more than half of all images (and more than ten) are deleted together, they stay for a day while there is free space. A change of this value restarts the cache nodes, like that of `copyBytesPerSecond`
+  # -- How long an image stays in the cache after its CachedImage was deleted or has expired, such as `30m`, `1h` or `7d`. An image that is used during that time stays longer. If more than half of all images, and more than ten, are deleted together, the cache assumes a mistake and keeps them for a day, as long as it has free space. A change of this value restarts the cache nodes
   unusedGrace: 1h
-  # -- Whether an unused image expires or is evicted only if its registry still has it. Set it to `false` if you must not keep images that their registries have deleted. A change of this value restarts the cache nodes, too
+  # -- If true, an unused image expires or is evicted only if its registry still has it. Set it to `false` if you must not keep images that their registries have deleted. A change of this value restarts the cache nodes
   keepOnlyCopies: true
-  # -- Number of earlier versions of a tag that stay in the cache when the tag moves. A change of this value restarts the cache nodes, too
+  # -- Number of earlier versions of a tag that stay in the cache when the tag moves, so that you can roll the tag back. A change of this value restarts the cache nodes
   versionsKept: 2
-  # -- Number of days, at most 365, in which each cache node reads all blobs on its disk once, to find and replace corrupt or missing ones. 0 disables it; corrupt blobs that a pull finds are replaced then, too, but not reported. A change of this value restarts the cache nodes, too. `null`: 20 days
+  # -- Each cache node reads all layers on its disk once in this number of days, to find and replace corrupt or missing files. The maximum is 365, and `null` means 20 days. 0 turns this check off; a corrupt layer that a pull finds is then still replaced, but not reported. A change of this value restarts the cache nodes
   scrubDays: null
   image: &image
     # -- Overrides `image.registry`
@@ -281,7 +289,7 @@ registry:
     # -- Overrides `image.pullPolicy`
     pullPolicy: ""
   persistence:
-    # -- `true`: a PersistentVolumeClaim for each cache node. `false`: an emptyDir, which is lost with its pod. `auto`: a claim if the cluster has a default StorageClass that provisions volumes; an upgrade keeps what is installed. Argo CD and `helm template` cannot query the cluster: set `true` or `false` there
+    # -- Where the cache nodes store their data. `true`: each cache node gets a PersistentVolumeClaim. `false`: each cache node gets an emptyDir, which is lost with its pod. `auto`: volumes if the cluster has a default StorageClass that provisions them, and emptyDirs otherwise; an upgrade keeps what is installed. Argo CD and `helm template` cannot query the cluster, so set `true` or `false` with them
     enabled: auto
     # -- StorageClass of the volumes; null for the cluster's default, `-` for none
     storageClass: null
@@ -289,7 +297,7 @@ registry:
     accessModes: ReadWriteOnce
     # -- Size of each volume, or size limit of each emptyDir
     size: 20Gi
-    # -- Maximum disk usage of a cache node: a size, `none` (limited only by the volume), or `auto`. `auto` means the size of the volume claim, or 90 % of an emptyDir's limit, because the kubelet evicts a pod that exceeds that limit. After enlarging a volume, raise `size` too; with Argo CD or `helm template`, raise `quota` instead
+    # -- Maximum disk usage of a cache node: a size, `none` (limited only by the volume), or `auto`. `auto` means the size of the volume claim. For an emptyDir it means 90 % of the size limit, because the kubelet evicts a pod that exceeds that limit. After you have enlarged the volumes, raise `size` too; with Argo CD or `helm template`, raise `quota` instead
     quota: auto
     # -- Annotations of the volume claims
     annotations: {}
@@ -298,36 +306,36 @@ registry:
       whenDeleted: Retain
       # -- Whether to `Retain` or `Delete` volumes when the StatefulSet is scaled down
       whenScaled: Retain
-    # -- Replaces the volume of a cache node if it is on a machine that left the cluster ten minutes ago. The controllers then delete its claim and its pod, one at a time, while the cache has a quorum and all other cache nodes are ready
+    # -- Replaces the volume of a cache node automatically, ten minutes after the machine with that volume has left the cluster. The controllers then delete the cache node's claim and pod. They replace one volume at a time, and only while the cache has a quorum and all other cache nodes are ready
     replaceLost: false
-    # -- Keeps blobs in S3 or a compatible store: `bucket`, `region`, `regionendpoint`, `secure`, `rootdirectory`, `forcepathstyle`, `encrypt`, `keyid`, `accesskey`, `secretkey`. See docs/guides/object-store/index.md
+    # -- Stores the layers in S3 or a compatible object store. The keys are `bucket`, `region`, `regionendpoint`, `secure`, `rootdirectory`, `forcepathstyle`, `encrypt`, `keyid`, `accesskey` and `secretkey` (docs/guides/object-store/index.md)
     s3: {}
-    # -- Secret with the keys `accessKey` and `secretKey`
+    # -- Secret with the credentials for S3, in the keys `accessKey` and `secretKey`
     s3ExistingSecret: ""
-    # -- Keeps blobs in Google Cloud Storage: `bucket`, `rootdirectory`, `credentials`, `keyfile`
+    # -- Stores the layers in Google Cloud Storage. The keys are `bucket`, `rootdirectory`, `credentials` and `keyfile`
     gcs: {}
-    # -- Secret with the key `credentials.json`
+    # -- Secret with the credentials for Google Cloud Storage, in the key `credentials.json`
     gcsExistingSecret: ""
-    # -- Keeps blobs in Azure Blob Storage: `container`, `rootdirectory`, `accountname`, `accountkey`, `realm`, `serviceurl`
+    # -- Stores the layers in Azure Blob Storage. The keys are `container`, `rootdirectory`, `accountname`, `accountkey`, `realm` and `serviceurl`
     azure: {}
-    # -- Secret with the keys `accountname` and `accountkey`
+    # -- Secret with the credentials for Azure Blob Storage, in the keys `accountname` and `accountkey`
     azureExistingSecret: ""
-    # -- Lets cache nodes without other credentials for the store ask the metadata service of their machine, as GKE's Workload Identity requires
+    # -- Lets the cache nodes get credentials for the object store from the metadata service of their machine, if they have no other credentials. GKE's Workload Identity requires this
     instanceCredentials: false
-    # -- Where a new cache with a store keeps its blobs: `store` (the volumes are a cache in front), `both` or `nodes`. An existing cache changes it with `kubectl kuik blobs move`
+    # -- Where a new cache with an object store keeps its layers. `store`: in the bucket, and the volumes are only a cache in front of it. `both`: in the bucket and on the volumes. `nodes`: only on the volumes. To change this for an existing cache, use `kubectl kuik blobs move`
     blobHome: store
-    # -- Namespaces whose images stay on the volumes, because the store cannot start or be reached without them. So do the cached ones of all DaemonSets, of `controllers.webhook.fallbackNamespaces`, and of the store's namespace if its endpoint is a Service
+    # -- Namespaces whose images always stay on the volumes, because the object store cannot start or be reached without these images. The volumes also keep, without being told, the cached images of all DaemonSets, of `kube-system`, of `controllers.webhook.fallbackNamespaces`, and of the object store's namespace if its endpoint is a Service
     bootstrapNamespaces: []
   backup:
-    # -- Schedule in cron's format, such as `0 3 * * *`, on which a job saves what the cache nodes have recorded (not the layers) to a volume. Empty: no backups
+    # -- Schedule of backups in cron's format, such as `0 3 * * *`; no backups if empty. A job then saves the cache's record of its images to a volume. A backup contains no layers
     schedule: ""
     # -- Number of backups to keep
     keep: 7
-    # -- Existing volume claim for the backups; if empty, the chart creates one, which an uninstall keeps
+    # -- Existing volume claim for the backups. If empty, the chart creates a claim, which stays after an uninstall
     existingClaim: ""
-    # -- StorageClass of the chart's claim; null for the cluster's default, `-` for none
+    # -- StorageClass of the claim that the chart creates for the backups; null for the cluster's default, `-` for none
     storageClass: null
-    # -- Size of the chart's claim
+    # -- Size of the claim that the chart creates for the backups
     size: 1Gi
     resources:
       requests:
@@ -339,9 +347,9 @@ registry:
         # -- Memory limit; a pod that exceeds it is killed
         memory: 128Mi
   service:
-    # -- Type of the registry's Service
+    # -- Type of the cache nodes' Service
     type: ClusterIP
-    # -- Annotations of the registry's Service
+    # -- Annotations of the cache nodes' Service
     annotations: {}
   serviceAccount:
     # -- Creates the cache nodes' service account; it has no permissions
@@ -376,7 +384,7 @@ registry:
   topologySpreadConstraints: []
   # -- Priority class
   priorityClassName: system-cluster-critical
-  # -- Seconds that a removed cache node has for handing over its replicas, and that a cache node without a volume may wait for other nodes that are restarting. A single restart takes a few seconds, whatever the value
+  # -- Seconds that a stopping cache node may take. A cache node that is removed uses this time to hand its data over. A cache node without a volume uses it to wait for other cache nodes that are restarting. An ordinary restart takes a few seconds, whatever the value
   terminationGracePeriodSeconds: 600
   # -- Update strategy
   updateStrategy: {type: RollingUpdate}
@@ -427,11 +435,11 @@ registry:
     relabelings: []
 
 proxy:
-  # -- Namespace of the proxies; `<release namespace>-proxy` if empty. The proxies use the host network, so Pod Security must allow `privileged` there
+  # -- Namespace of the proxies, the pods on every node that the container runtime pulls through. If empty, `<release namespace>-proxy`. The proxies use the host network, so Pod Security must allow `privileged` in this namespace
   namespaceOverride: ""
-  # -- Creates the proxies' namespace with the label `privileged`; has no effect if it is the release's namespace
+  # -- Creates the proxies' namespace, with the Pod Security level `privileged`. Has no effect if the proxies run in the release's namespace
   createNamespace: true
-  # -- Port of the proxy on every node, on loopback only
+  # -- Port at which the proxy serves pulls on every node. The proxy listens only on loopback
   hostPort: 7439
   # -- Port for health and metrics on every node
   metricsPort: 7440
@@ -446,7 +454,7 @@ proxy:
     annotations: {}
     # -- Labels of the service account
     extraLabels: {}
-  # -- Log level, as for `registry.verbosity`; also accepts v1's numbers
+  # -- Log level, as for `registry.verbosity`. The numeric levels of kube-image-keeper v1 work too
   verbosity: INFO
   # -- Pull secrets, in the proxies' namespace
   imagePullSecrets: []
@@ -462,13 +470,13 @@ proxy:
   securityContext: {}
   # -- Node selector, in addition to `kubernetes.io/os: linux`
   nodeSelector: {}
-  # -- Tolerations; the default tolerates all taints, as pods on every node pull images
+  # -- Tolerations. The default tolerates all taints, because the pods on every node need a proxy to pull their images
   tolerations: [{operator: Exists}]
   # -- Affinity; Fargate and virtual-kubelet nodes are always excluded
   affinity: {}
   # -- Priority class
   priorityClassName: system-node-critical
-  # -- Seconds a terminating pod has to finish sending layers; its replacement already accepts new pulls
+  # -- Seconds that a terminating proxy has to finish sending layers. The proxy that replaces it already accepts new pulls meanwhile
   terminationGracePeriodSeconds: 320
   # -- Update strategy: the new pod starts before the old one stops, on 10 % of the nodes at a time
   updateStrategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 10%, maxUnavailable: 0}}
@@ -503,15 +511,15 @@ proxy:
   podMonitor: *monitor
 
 webhook:
-  # -- Number of pods
+  # -- Number of pods of the webhook, which rewrites the images of new pods
   replicas: 2
-  # -- Seconds the API server waits for the webhook. After this timeout it creates the pod unchanged. The webhook answers within 1.7 s
+  # -- Seconds that the API server waits for the webhook. After this timeout, the API server creates the pod unchanged. The webhook answers within 1.7 s
   timeoutSeconds: 3
-  # -- Uses the host network; needed if the API server cannot reach pods (EKS with a CNI other than its own)
+  # -- Runs the webhook in the host network. You need this if the API server cannot reach pods, as on EKS with a CNI other than Amazon's
   hostNetwork: false
-  # -- Port of the pods that the API server connects to
+  # -- Port of the webhook's pods, to which the API server connects
   port: 9443
-  # -- Port for health and metrics. If null, 8080, or 7441 with `hostNetwork`, because NodeLocal DNSCache uses 8080 there
+  # -- Port for health and metrics. If null, the port is 8080. With `hostNetwork` it is 7441 instead, because NodeLocal DNSCache uses 8080 on the nodes
   metricsPort: null
   # -- Same keys as `registry.image`
   image: *image
@@ -519,7 +527,7 @@ webhook:
     # -- Annotations of the webhook's Service
     annotations: {}
   serviceAccount:
-    # -- Creates the webhook's service account; it may watch the proxies' DaemonSet, and create pods as a dry run (`rbac.imagePolicies`)
+    # -- Creates the webhook's service account. The account may watch the proxies' DaemonSet and, with `prefetch.enabled`, the Prefetches. With `rbac.imagePolicies`, it may also create and update pods, for dry runs
     create: true
     # -- Name of the service account
     name: ""
@@ -588,11 +596,11 @@ webhook:
   podMonitor: *monitor
 
 controllers:
-  # -- Number of pods; one is active, the others are on standby
+  # -- Number of pods of the controllers. One pod is active, and the other pods are on standby
   replicas: 2
   # -- Number of CachedImage changes handled concurrently
   maxConcurrentCachedImageReconciles: 3
-  # -- Changes the images of pods that cannot pull: back to the original if the proxy fails, and to the cache if the registry does
+  # -- Lets the controllers change the image of a pod that cannot pull it. If the pull through the proxy fails, the pod gets its original image back. If the pull from the registry fails, the pod gets the cached image
   restoreImages: true
   # -- Same keys as `registry.image`
   image: *image
@@ -656,45 +664,45 @@ controllers:
   # -- PodMonitor; same keys as `registry.serviceMonitor`
   podMonitor: *monitor
   webhook:
-    # -- Namespaces whose pods are not rewritten, in addition to kube-system and kuik's own
+    # -- Namespaces whose pods are not rewritten, in addition to `kube-system` and kuik's own namespaces
     ignoredNamespaces: []
-    # -- Namespaces whose pods use the cache only after a direct pull has failed, such as `[kube-system]` to protect CoreDNS and the CNI. Their images are cached, even if `ignoredNamespaces` names them too. Needs `controllers.restoreImages`
+    # -- Namespaces whose pods pull directly, and use the cache only after the direct pull has failed. Use `[kube-system]` to protect CoreDNS and the CNI. The images of these namespaces are cached even if `ignoredNamespaces` names them too. Needs `controllers.restoreImages`
     fallbackNamespaces: []
-    # -- Regular expressions of images that are not rewritten
+    # -- Images that are not rewritten, as regular expressions
     ignoredImages: []
-    # -- Regular expressions of images to rewrite; no others are rewritten. All images if empty
+    # -- The only images that are rewritten, as regular expressions. If empty, all images are rewritten
     acceptedImages: []
-    # -- Does not rewrite images with pull policy `Always`. Not needed: tags are as fresh as in a direct pull
+    # -- Leaves images with the pull policy `Always` unchanged. You do not need this to get current images, because by default the cache checks a tag at its registry at every pull
     ignorePullPolicyAlways: false
-    # -- Owners whose pods are not rewritten because the owner compares images, as `group/Kind`. Any list, even an empty one, replaces the built-in list
+    # -- Kinds of owners whose pods are not rewritten, as `group/Kind`. Use it for operators that recreate a pod whose image was changed. Any list, even an empty list, replaces the built-in list
     skipOwners: null
-    # -- Labels whose pods are not rewritten, as `key` or `key=value`. Any list, even an empty one, replaces the built-in list
+    # -- Labels of pods that are not rewritten, as `key` or `key=value`. Any list, even an empty list, replaces the built-in list
     skipLabels: null
     objectSelector:
-      # -- Label expressions of the pods whose images are rewritten; all pods if empty
+      # -- Label expressions that select the pods whose images are rewritten; all pods if empty
       matchExpressions: []
 
 registryUI:
-  # -- Runs the web page, behind a login. Whoever has the login sees the images and pod names of all namespaces, and can warm, pin and remove images
+  # -- Runs kuik's web page in the cluster, behind a login. Whoever has the login sees the images and pod names of all namespaces, and can warm, pin and remove images. They can also freeze and roll back tags, and so decide what new pods run
   enabled: false
   auth:
     # -- User name of the login
     username: admin
-    # -- Password of the login; if empty, the controllers generate 32 random characters. Both are in the Secret `<fullname>-registry-ui-basic-auth`. Changes take effect within minutes
+    # -- Password of the login; if empty, the controllers generate 32 random characters. The user name and the password are in the Secret `<fullname>-registry-ui-basic-auth`. Changes take effect within minutes
     password: ""
-    # -- Secret with the keys `username` and `password`, to use instead
+    # -- Your own Secret with the keys `username` and `password`, to use instead of the two values above
     existingSecret: ""
   # -- Number of pods
   replicas: 1
   # -- Same keys as `registry.image`
   image: *image
   service:
-    # -- Type of the page's Service, on port 80 without TLS
+    # -- Type of the web page's Service, which serves port 80 without TLS
     type: ClusterIP
-    # -- Annotations of the page's Service
+    # -- Annotations of the web page's Service
     annotations: {}
   serviceAccount:
-    # -- Creates the page's service account; it may read and change CachedImages, and watch the cache nodes' StatefulSet and the EndpointSlices of the release's namespace
+    # -- Creates the web page's service account. The account may read, create, change and delete CachedImages. It may read, create and patch Repositories, which is how the page freezes and rolls back tags. It may also list Prefetches, and watch the proxies' DaemonSet, the cache nodes' StatefulSet and the EndpointSlices of the release's namespace
     create: true
     # -- Name of the service account
     name: ""
