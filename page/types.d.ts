@@ -176,7 +176,13 @@ export interface ImageDetails extends Image {
 export interface Source {
   registry: string;
   state: "rate_limited" | "failing" | "partly_failing" | "unknown" | "ok";
-  failures: { repository: string | null; cause: string; failed_ms_ago: number | null }[];
+  failures: {
+    repository: string | null;
+    asked_for?: string;
+    kind?: string;
+    cause: string;
+    failed_ms_ago: number | null;
+  }[];
   rate_limit: { limit: number | null; remaining: number | null; blocked_for_ms: number | null } | null;
   traffic: Traffic;
   images: Tally;

@@ -24,6 +24,7 @@ pub(crate) const FILES: &[(&str, &str)] = files![
     "dom.js",
     "format.js",
     "keys.js",
+    "outage.js",
     "parts.js",
     "views/history.js",
     "views/image.js",

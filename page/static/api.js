@@ -9,11 +9,17 @@ const TIMEOUT_MS = 55_000;
 export class WrongRequest extends Error {}
 
 let reading = new AbortController();
+/**
+ * The documents of this refresh, by path, so that a view and the banner share their requests.
+ * @type {Map<string, ReturnType<typeof request>>}
+ */
+const documents = new Map();
 
-/** Cancels the requests for documents that are under way. A browser has only a few connections. */
+/** Forgets the documents, and cancels the requests that are under way. A browser has only a few connections. */
 export function cancelReading() {
   reading.abort();
   reading = new AbortController();
+  documents.clear();
 }
 
 /**
@@ -24,7 +30,10 @@ export function cancelReading() {
  * @returns {Promise<import("../types.js").Documents[Name]>}
  */
 export function get(name, parameters = {}) {
-  return request(`${name}${query(parameters)}`, { signal: reading.signal });
+  const path = `${name}${query(parameters)}`;
+  const pending = documents.get(path) ?? request(path, { signal: reading.signal });
+  documents.set(path, pending);
+  return pending;
 }
 
 /**

@@ -5,6 +5,7 @@ import { cancelReading, get, link, messageOf, WrongRequest } from "./api.js";
 import { byId, h, update } from "./dom.js";
 import { sentence } from "./format.js";
 import { listenForKeys } from "./keys.js";
+import { fetchOutage, showOutage } from "./outage.js";
 import { callout, problems } from "./parts.js";
 import { image } from "./views/image.js";
 import { images } from "./views/images.js";
@@ -42,8 +43,11 @@ async function refresh() {
   document.body.classList.toggle("waiting", hash !== shown.hash || !shown.name);
   try {
     const status = get("status");
-    const [page, known] = await Promise.all([(VIEWS.get(name) ?? overview)(parameters, status), status]);
+    const view = (VIEWS.get(name) ?? overview)(parameters, status);
+    // The view of the nodes must also work while they cannot list their images, which the banner needs.
+    const [page, known, outage] = await Promise.all([view, status, fetchOutage().catch(() => null)]);
     if (own !== latestRefresh) return;
+    showOutage(outage);
     show(name, hash, page.title, h("div", null, problems(known), page.content));
     const versions = new Set(known.nodes.flatMap((node) => node.status?.version ?? []));
     const suffix = [...versions].map((version) => ` · ${version}`);
@@ -73,6 +77,7 @@ function showFailure(name, hash, error) {
     error instanceof WrongRequest
       ? ["Not found", h("a", { href: link("images") }, "Show all images")]
       : ["No data", "The page keeps trying."];
+  showOutage(null);
   show(name, hash, title, h("div", null, h("h1", null, title), callout("bad", sentence(messageOf(error)), " ", next)));
 }
 

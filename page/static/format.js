@@ -1,6 +1,7 @@
 // Numbers, sizes and times for people, in the same units as the command line.
 
 const NUMBER = new Intl.NumberFormat("en");
+const LIST = new Intl.ListFormat("en-GB");
 const SIZE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
 /** @param {number} value */
@@ -15,6 +16,14 @@ export function number(value) {
  */
 export function count(value, noun) {
   return `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
+/**
+ * Returns `a, b and c`.
+ * @param {string[]} items
+ */
+export function enumerate(items) {
+  return LIST.format(items);
 }
 
 /** @param {number} bytes */

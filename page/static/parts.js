@@ -69,6 +69,16 @@ export function heading(title, lead, ...controls) {
   return h("div.heading", null, h("div", null, h("h1", null, title), h("p.muted", null, lead)), ...controls);
 }
 
+/**
+ * Returns the definitions of the words of a view, folded away.
+ * @param {[string, string][]} definitions
+ */
+export function terms(definitions) {
+  const rows = definitions.map(([term, meaning]) => h("div", null, h("dt", null, term), h("dd", null, meaning)));
+  const list = h("div.card", null, h("dl.facts", null, rows));
+  return h("details.terms", null, h("summary", null, "What these words mean"), list);
+}
+
 /** @param {...Child} content */
 export function empty(...content) {
   return h("p.empty", null, ...content);

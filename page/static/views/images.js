@@ -46,6 +46,7 @@ export async function images(parameters, pendingStatus) {
     filter("Held", "held"),
     (list.summary.only_copies > 0 || parameters.only === "only-copy") && filter("Only copy", "only-copy"),
     parameters.only === "attention" && filter("Needs attention", "attention"),
+    parameters.only === "stale" && filter("Stale", "stale"),
     parameters.only === "removed" && filter("Removed", "removed"),
   ];
   const found = list.total === list.summary.images ? "" : `${number(list.total)} of `;

@@ -4,6 +4,7 @@ import { get, link } from "../api.js";
 import { bytesChart, chartTable, hitRateChart } from "../chart.js";
 import { h } from "../dom.js";
 import { count, hitRate, number, percent, sentence, size } from "../format.js";
+import { fetchOutage, RECENT_MINUTES } from "../outage.js";
 import {
   badge,
   bar,
@@ -32,15 +33,16 @@ const [IMAGES_NAMED, SOURCES_NAMED] = [3, 5];
 /** @type {import("../../types.js").View} */
 export async function overview(parameters, pendingStatus) {
   const period = periodOf(parameters);
-  const [status, traffic, list, sources] = await Promise.all([
+  const [status, traffic, list, sources, { recentlyFailed }] = await Promise.all([
     pendingStatus,
     get("traffic", { period }),
     get("images", { only: "attention", grouped: "true", limit: IMAGES_NAMED }),
     get("sources", { period }),
+    fetchOutage(),
   ]);
   const key = (/** @type {string} */ name, /** @type {string} */ text) => h(`li.${name}`, null, text);
   const content = [
-    outlook(list, status),
+    outlook(list, status, recentlyFailed),
     h("div.heading.minor", null, h("h2", null, `The last ${PERIODS[period]}`), periodSwitcher("", period)),
     traffic.not_counted.length > 0 &&
       h("p.muted", null, `The figures lack ${traffic.not_counted.join(", ")}: down, or of an earlier release.`),
@@ -65,8 +67,10 @@ export async function overview(parameters, pendingStatus) {
 /**
  * @param {Documents["images"]} list
  * @param {Documents["status"]} status
+ * @param {number} recentlyFailed the number of requests that have failed in the last minutes
  */
-function outlook({ summary, images, total, loading, caveat, listed_at_ms: listedAtMs }, { proxy_address: proxy }) {
+function outlook(list, { proxy_address: proxy }, recentlyFailed) {
+  const { summary, images, total, loading, caveat, listed_at_ms: listedAtMs } = list;
   const atRisk = summary.fails + summary.bypassed;
   const all = count(summary.images, "image");
   let [verdict, tone] = [
@@ -79,6 +83,9 @@ function outlook({ summary, images, total, loading, caveat, listed_at_ms: listed
   else if (caveat) [verdict, tone] = [`${all} cached, but some pulls may fail`, "warn"];
   else if (summary.older > 0) [verdict, tone] = [`${all} served, ${number(summary.older)} as an older image`, "warn"];
   else if (summary.images === 0) [verdict, tone] = ["Nothing is cached yet", "plain"];
+  // The list lacks the images that could not be pulled at all.
+  else if (recentlyFailed > 0)
+    [verdict, tone] = [`Only the ${count(summary.images, "cached image")} would be served`, "warn"];
   const kinds = /** @type {const} */ (["served", "one_replica", "older", "unknown", "bypassed", "fails"]).filter(
     (kind) => summary[kind] > 0,
   );
@@ -96,6 +103,13 @@ function outlook({ summary, images, total, loading, caveat, listed_at_ms: listed
       "div",
       null,
       h("h1", null, h("span.eyebrow", null, "If every registry went down now"), " ", verdict),
+      recentlyFailed > 0 &&
+        h(
+          "p",
+          null,
+          h("a", { href: link("sources", { period: "5m" }) }, `${count(recentlyFailed, "request")} failed`),
+          ` in the last ${RECENT_MINUTES} minutes.`,
+        ),
       summary.pods_at_risk > 0 && h("p", null, `${count(summary.pods_at_risk, "pod")} would fail to pull an image.`),
       summary.only_copies > 0 &&
         h(
@@ -165,7 +179,7 @@ function figures({ total }, status) {
         ? `${percent(total.saved_bytes, total.served_bytes)} of ${size(total.served_bytes)} served${byPeers(total)}`
         : "not downloaded again",
     ],
-    ["Pulls rescued", number(total.stale), "tags served without their registry"],
+    ["Pulls rescued", number(total.stale), `served without their registry; ${count(total.failed, "request")} failed`],
     ["Cache nodes", `${up} of ${status.nodes.length}`, tolerance(status)],
   ];
   const figure = (/** @type {string[]} */ [name, value, note]) =>

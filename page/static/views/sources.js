@@ -3,6 +3,7 @@
 import { get, link } from "../api.js";
 import { h } from "../dom.js";
 import { count, duration, hitRate, number, size } from "../format.js";
+import { unattributedFailures } from "../outage.js";
 import {
   badge,
   bar,
@@ -15,6 +16,7 @@ import {
   periodSwitcher,
   SOURCE_STATES,
   table,
+  terms,
 } from "../parts.js";
 
 /** @typedef {import("../../types.js").Source} Source */
@@ -22,16 +24,22 @@ import {
 /** @type {import("../../types.js").View} */
 export async function sources(parameters, pendingStatus) {
   const period = periodOf(parameters);
-  const { sources: all, loading } = await get("sources", { period });
+  const [{ sources: all, loading }, traffic] = await Promise.all([
+    get("sources", { period }),
+    get("traffic", { period }),
+  ]);
+  const unattributed = unattributedFailures(all, traffic);
   const columns = [
     { label: "Registry" },
     { label: "State" },
+    { label: "Pulls rescued", isNumber: true },
+    { label: "Failed requests", isNumber: true },
     { label: "If it went down" },
     { label: "Rate limit" },
     { label: "Hit rate", isNumber: true },
     { label: "Saved", isNumber: true },
   ];
-  const lead = `The state at the last request to each registry, and the traffic of the last ${PERIODS[period]}`;
+  const lead = `The registries that the images come from: their state at the last request, and the counts of the last ${PERIODS[period]}`;
   const content = [
     heading("Sources", lead, periodSwitcher("sources", period)),
     parentCache(await pendingStatus),
@@ -46,6 +54,25 @@ export async function sources(parameters, pendingStatus) {
           )
         : empty("No registry was used yet."),
     ),
+    unattributed > 0 &&
+      callout(
+        "warn",
+        h("strong", null, `${count(unattributed, "failed request")} not in this table.`),
+        " A cache node counts a registry separately only after it has served something from that registry.",
+      ),
+    terms([
+      [
+        "Pulls rescued",
+        "Requests for a tag that got the cached image, because the registry could not be asked in time.",
+      ],
+      [
+        "Failed requests",
+        "Requests that the cache answered with a server error, for example for an image that is not cached while its " +
+          "registry is down. A pull that tries again counts again. “Not found” and “denied” do not count.",
+      ],
+      ["Hit rate", "The share of requests that needed no download from the registry."],
+      ["Saved", "The bytes that the cache served without downloading them again."],
+    ]),
   ];
   return { title: "Sources", content, isLoading: loading };
 }
@@ -80,12 +107,23 @@ export function risk({ registry, images }, isLoading) {
  */
 function row(source, isLoading) {
   const { registry, traffic, failures } = source;
-  const causes = failures.map(({ repository, cause, failed_ms_ago: msAgo }) =>
-    h("p.muted", null, repository && `${repository}: `, failure(cause, msAgo)),
+  const causes = failures.map(({ repository, asked_for: askedFor, cause, failed_ms_ago: msAgo }) => {
+    const name = repository ?? askedFor;
+    return h("p.muted", null, name && [h("strong", null, name), ": "], failure(cause, msAgo));
+  });
+  const isDown = failures.some(
+    (failure) => !failure.repository && !failure.asked_for && failure.failed_ms_ago !== null,
   );
+  const rescued = h("a", { href: link("images", { registry, only: "stale" }) }, "Show tags");
   const cells = [
     h("a.name", { href: link("images", { registry }), "data-row": true }, registry),
-    [badge(...SOURCE_STATES[source.state]), ...causes],
+    [
+      badge(...SOURCE_STATES[source.state]),
+      ...causes,
+      isDown && h("p.muted", null, "This affects all its images that are not cached."),
+    ],
+    [number(traffic.stale), traffic.stale > 0 && failures.length > 0 && h("p", null, rescued)],
+    traffic.failed > 0 ? h("strong.failed", null, number(traffic.failed)) : "0",
     risk(source, isLoading),
     rateLimit(source),
     [hitRate(traffic), h("p.muted", null, count(traffic.hits + traffic.misses, "request"))],
