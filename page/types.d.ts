@@ -95,6 +95,7 @@ export type Traffic = Record<
 >;
 
 export interface TrafficDocument {
+  period: string;
   step_s: number;
   total: Traffic;
   steps: (Traffic & { start_s: number })[];

@@ -26,6 +26,7 @@ pub(crate) const FILES: &[(&str, &str)] = files![
     "keys.js",
     "outage.js",
     "parts.js",
+    "period.js",
     "views/history.js",
     "views/image.js",
     "views/images.js",

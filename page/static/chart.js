@@ -72,7 +72,9 @@ export function chartTable(traffic) {
 function chart(traffic, label, scale, marks, describe) {
   const steps = traffic.steps;
   const grid = ["0%", "50%", "100%"].map((y) => h("line", { x1: 0, x2: "100%", y1: y, y2: y }));
-  const tooltips = steps.map((step) => h("div", { "data-tip": `${time(step, traffic)}\n${describe(step)}` }));
+  const tooltips = steps.map((step, at) =>
+    h(at < steps.length / 2 ? "div" : "div.late", { "data-tip": `${time(step, traffic)}\n${describe(step)}` }),
+  );
   const times = [steps[0], steps[steps.length / 2]].map((step) => h("span", null, step && time(step, traffic)));
   const isEmpty = traffic.total.hits + traffic.total.misses === 0;
   return h(

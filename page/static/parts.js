@@ -151,19 +151,23 @@ export function switcher(label, choices) {
   return h("div.switcher", { role: "group", "aria-label": label }, links);
 }
 
-/** @param {Record<string, string>} parameters */
+/**
+ * Returns the period that the user has chosen, if any.
+ * @param {Record<string, string>} parameters
+ */
 export function periodOf({ period = "" }) {
-  return Object.hasOwn(PERIODS, period) ? period : "24h";
+  return Object.hasOwn(PERIODS, period) ? period : null;
 }
 
 /**
  * @param {string} view
- * @param {string} current
+ * @param {string | null} current
+ * @param {(string | null)[]} [periods] in which `null` lets the view choose
  */
-export function periodSwitcher(view, current) {
+export function periodSwitcher(view, current, periods = Object.keys(PERIODS)) {
   return switcher(
     "Period",
-    Object.keys(PERIODS).map((period) => [period, link(view, { period }), period === current]),
+    periods.map((period) => [period ?? "Auto", link(view, { period }), period === current]),
   );
 }
 

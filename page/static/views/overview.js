@@ -21,6 +21,7 @@ import {
   SOURCE_STATES,
   table,
 } from "../parts.js";
+import { fittedTraffic } from "../period.js";
 import { listAge } from "./images.js";
 import { downloads, STATES, tolerance } from "./nodes.js";
 import { risk } from "./sources.js";
@@ -35,15 +36,21 @@ export async function overview(parameters, pendingStatus) {
   const period = periodOf(parameters);
   const [status, traffic, list, sources, { recentlyFailed }] = await Promise.all([
     pendingStatus,
-    get("traffic", { period }),
+    period ? get("traffic", { period }) : fittedTraffic(),
     get("images", { only: "attention", grouped: "true", limit: IMAGES_NAMED }),
-    get("sources", { period }),
+    // The fitted period has the same requests as the whole day.
+    get("sources", { period: period ?? "24h" }),
     fetchOutage(),
   ]);
   const key = (/** @type {string} */ name, /** @type {string} */ text) => h(`li.${name}`, null, text);
   const content = [
     outlook(list, status, recentlyFailed),
-    h("div.heading.minor", null, h("h2", null, `The last ${PERIODS[period]}`), periodSwitcher("", period)),
+    h(
+      "div.heading.minor",
+      null,
+      h("h2", null, `The last ${PERIODS[traffic.period]}`),
+      periodSwitcher("", period, [null, ...Object.keys(PERIODS)]),
+    ),
     traffic.not_counted.length > 0 &&
       h("p.muted", null, `The figures lack ${traffic.not_counted.join(", ")}: down, or of an earlier release.`),
     figures(traffic, status),

@@ -23,7 +23,7 @@ import {
 
 /** @type {import("../../types.js").View} */
 export async function sources(parameters, pendingStatus) {
-  const period = periodOf(parameters);
+  const period = periodOf(parameters) ?? "24h";
   const [{ sources: all, loading }, traffic] = await Promise.all([
     get("sources", { period }),
     get("traffic", { period }),
