@@ -21,6 +21,7 @@ pub(crate) const FILES: &[(&str, &str)] = files![
     "actions.js",
     "api.js",
     "chart.js",
+    "clipboard.js",
     "dom.js",
     "format.js",
     "keys.js",

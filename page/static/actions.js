@@ -1,11 +1,13 @@
-// The buttons that change images, their dialogs, and the notice with the result.
+// The buttons that change images or copy a text, their dialogs, and the notice with the result.
 
 import { act, link, messageOf } from "./api.js";
+import { copy } from "./clipboard.js";
 import { byId } from "./dom.js";
 import { shortDigest } from "./format.js";
 
 /** How long the notice of a success stays. A failure or an instruction stays until a click, or the next action. */
 const NOTICE_MS = 8000;
+const COPIED_MS = 3000;
 
 /** @type {Record<string, string>} */
 const WORDS = { rollback: "roll back", cool_down: "change the cool-down of" };
@@ -45,8 +47,9 @@ export function listenForActions(refresh) {
     const button = event.target instanceof Element && event.target.closest("button");
     // The second click of a double click would undo a pin.
     if (!button || event.detail > 1) return;
-    const { verb, image, value, dialog, close } = button.dataset;
-    if (close !== undefined) button.closest("dialog")?.close();
+    const { verb, image, value, dialog, close, copy: text } = button.dataset;
+    if (text) copyAndAnnounce(text);
+    else if (close !== undefined) button.closest("dialog")?.close();
     else if (dialog === "warm") warm.showModal();
     else if (dialog === "cool-down" && image) {
       [coolDownImage.textContent, coolDownDuration.value] = [image, value ?? ""];
@@ -80,6 +83,16 @@ export function listenForActions(refresh) {
   });
   notice.addEventListener("click", () => getSelection()?.isCollapsed && announce("", ""));
   document.addEventListener("keydown", (event) => event.key === "Escape" && announce("", ""));
+}
+
+/** @param {string} text */
+async function copyAndAnnounce(text) {
+  if (await copy(text)) {
+    announce("good", `Copied ${text}`);
+    noticeTimer = setTimeout(() => announce("", ""), COPIED_MS);
+  } else {
+    announce("warn", `The browser does not let this page copy. Select the text, and copy it yourself:\n${text}`);
+  }
 }
 
 /**

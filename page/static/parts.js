@@ -1,6 +1,7 @@
 // The parts that several views have.
 
 import { link } from "./api.js";
+import { copyButton } from "./clipboard.js";
 import { h } from "./dom.js";
 import { count, duration, number, sentence, shortDigest, size } from "./format.js";
 
@@ -202,6 +203,14 @@ export function imageLink(name) {
   const segments = path.split(/(?<=[/:@])/).flatMap((segment) => [h("wbr", null), segment]);
   const parts = [h("span.muted", null, name.slice(0, slash)), ...segments];
   return h("a.name", { href: link("image", { name }), "data-row": true }, parts);
+}
+
+/**
+ * Returns the start of a digest, with a button that copies all of it.
+ * @param {string} digest
+ */
+export function digestCell(digest) {
+  return h("span.copyable", null, h("code", null, shortDigest(digest)), copyButton(digest, shortDigest(digest)));
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { ago, duration, shortDigest } from "../format.js";
-import { badge, card, table } from "../parts.js";
+import { badge, card, digestCell, table } from "../parts.js";
 
 /** @typedef {import("../../types.js").TagHistory} TagHistory */
 
@@ -38,7 +38,7 @@ export function history(image, tag) {
     });
   const rows = tag.versions.map(({ digest, since_ms: since, cached }, at) => {
     const cells = [
-      h("code", null, shortDigest(digest)),
+      digestCell(digest),
       at > 0 ? badge("Replaced", "plain") : tag.frozen ? badge("Frozen", "warn") : badge("Served", "good"),
       since === null ? "–" : ago(since),
       cached ? "yes" : "no",
@@ -48,7 +48,7 @@ export function history(image, tag) {
   });
   if (tag.held_back) {
     const { digest } = tag.held_back;
-    const cells = [h("code", null, shortDigest(digest)), badge("Held back", "warn"), "–", "–", freezeAt(digest)];
+    const cells = [digestCell(digest), badge("Held back", "warn"), "–", "–", freezeAt(digest)];
     rows.unshift({ key: "held back", cells });
   }
   const columns = ["Image", "State", "Served from", "Cached", "Action"].map((label) => ({ label }));

@@ -1,9 +1,21 @@
 // One image: whether it is cached and why, who uses it, and where its blobs are.
 
 import { get, link } from "../api.js";
+import { command, copyButton } from "../clipboard.js";
 import { h } from "../dom.js";
 import { ago, count, duration, sentence, shortDigest, size } from "../format.js";
-import { badge, callout, card, failure, imageLink, ONLY_COPY_REASONS, OUTLOOKS, OVERDUE, table } from "../parts.js";
+import {
+  badge,
+  callout,
+  card,
+  digestCell,
+  failure,
+  imageLink,
+  ONLY_COPY_REASONS,
+  OUTLOOKS,
+  OVERDUE,
+  table,
+} from "../parts.js";
 import { history } from "./history.js";
 import { marks } from "./images.js";
 
@@ -47,7 +59,7 @@ export async function image({ name }) {
       h(
         "div.badges",
         null,
-        h("h1.name", null, shortDigest(details.image)),
+        h("div.copyable", null, h("h1.name", null, shortDigest(details.image)), copyButton(details.image, "the name")),
         marks({ ...details, frozen, cooling_down: isCoolingDown, overdue: details.history?.overdue ?? false }),
       ),
       buttons(details),
@@ -158,9 +170,9 @@ function facts(details) {
   const { peer_bytes: fromPeers, cache_node_bytes: fromCache } = details.exchanged;
   /** @type {[string, Child][]} */
   const all = [
-    ["Pull", details.pull_name && h("code.command", null, `docker pull ${details.pull_name}`)],
-    ["Digest", h("code", null, details.digest)],
-    ["Moved to", details.source_digest && h("code", null, details.source_digest)],
+    ["Pull", details.pull_name && command(`docker pull ${details.pull_name}`)],
+    ["Digest", details.digest && wholeDigest(details.digest, "the digest")],
+    ["Moved to", details.source_digest && wholeDigest(details.source_digest, "the new digest")],
     ["Size", details.size_bytes > 0 && size(details.size_bytes)],
     ["Platforms", cached.map((manifest) => manifest.platform).join(", ")],
     [
@@ -177,6 +189,14 @@ function facts(details) {
     ["State", sentence(details.reason)],
   ];
   return card("Details", null, factList(all));
+}
+
+/**
+ * @param {string} digest
+ * @param {string} what
+ */
+function wholeDigest(digest, what) {
+  return h("span.copyable", null, h("code", null, digest), copyButton(digest, what));
 }
 
 /** @param {ImageDetails} details */
@@ -219,7 +239,7 @@ function blobs(manifest) {
     const causes = blob.nodes.flatMap((node) => /^fill in progress|(?<=: ).*/.exec(node.reason ?? "")?.[0] ?? []);
     const why = [...new Set(causes)].join("; ");
     const cells = [
-      h("code", null, shortDigest(blob.digest)),
+      digestCell(blob.digest),
       size(blob.size_bytes),
       holders.length > 0 ? h("div.badges", null, holders) : [badge("Missing", "bad"), h("p.muted", null, why)],
       first?.source

@@ -1,6 +1,7 @@
 // The list of images, the worst outlook first.
 
 import { get, link } from "../api.js";
+import { copyButton } from "../clipboard.js";
 import { h } from "../dom.js";
 import { ago, count, number, sentence, size } from "../format.js";
 import { badge, callout, empty, heading, imageLink, OUTLOOKS, PAGE_ROWS, pager, switcher, table } from "../parts.js";
@@ -105,7 +106,12 @@ export function marks(image) {
 function row(image) {
   const lastUse = image.used_at_ms === null ? "–" : ago(image.used_at_ms);
   const cells = [
-    h("div.badges", null, imageLink(image.name), marks(image)),
+    h(
+      "div.badges",
+      null,
+      h("span.copyable", null, imageLink(image.name), copyButton(image.name, image.name)),
+      marks(image),
+    ),
     [badge(...OUTLOOKS[image.outlook]), image.outlook_reason && h("p.muted", null, sentence(image.outlook_reason))],
     number(image.pods ?? 0),
     image.in_store ? "object store" : (image.replicas ?? "–"),

@@ -2,6 +2,7 @@
 
 import { get, link } from "../api.js";
 import { bytesChart, chartTable, hitRateChart } from "../chart.js";
+import { command } from "../clipboard.js";
 import { h } from "../dom.js";
 import { count, hitRate, number, percent, sentence, size } from "../format.js";
 import { fetchOutage, RECENT_MINUTES } from "../outage.js";
@@ -144,9 +145,7 @@ function outlook(list, { proxy_address: proxy }, recentlyFailed) {
           h(
             "p",
             null,
-            proxy
-              ? h("code.command", null, `docker pull ${proxy}/docker.io/library/nginx`)
-              : "Start a pod to cache its images.",
+            proxy ? command(`docker pull ${proxy}/docker.io/library/nginx`) : "Start a pod to cache its images.",
           ),
           h("p", null, h("button.primary", { type: "button", "data-dialog": "warm" }, "Warm an image")),
         ],
