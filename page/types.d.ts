@@ -133,6 +133,7 @@ export interface ImageRow extends Image {
   overdue: boolean;
   cooling_down: boolean;
   name: string;
+  repository: string;
   pods: number | null;
   replicas: number | null;
   in_store: boolean;

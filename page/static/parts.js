@@ -8,6 +8,7 @@ import { count, duration, number, sentence, shortDigest, size } from "./format.j
 /** @typedef {import("./dom.js").Child} Child */
 /** @typedef {"good" | "warn" | "bad" | "plain"} Tone */
 /** @typedef {{label: string, isNumber?: boolean, header?: Child, sort?: string | false}} Column */
+/** @typedef {{key: string, cells: Child[]}} Row */
 
 /** @type {Record<import("../types.js").Outlook, [string, Tone]>} */
 export const OUTLOOKS = {
@@ -122,9 +123,19 @@ export function diskBar({ disk: { free_bytes: free, total_bytes: total }, blobs,
  * Returns a table whose rows become cards on a narrow screen. The first cell of a row is its header.
  * @param {string} caption
  * @param {(Column | false)[]} columns
- * @param {{key: string, cells: Child[]}[]} rows with a cell also for each column that is `false`
+ * @param {Row[]} rows with a cell also for each column that is `false`
  */
 export function table(caption, columns, rows) {
+  return groupedTable(caption, columns, [{ key: "all", rows }]);
+}
+
+/**
+ * Returns a table whose rows are in groups, each of which may have a title.
+ * @param {string} caption
+ * @param {(Column | false)[]} columns
+ * @param {{key: string, title?: Child, rows: Row[]}[]} groups
+ */
+export function groupedTable(caption, columns, groups) {
   const kind = (/** @type {Column} */ column) => (column.isNumber ? ".number" : "");
   const head = columns.map(
     (column) =>
@@ -136,8 +147,16 @@ export function table(caption, columns, rows) {
     if (at === 0) return h("th", { scope: "row" }, content);
     return h(`td${kind(column)}`, { "data-label": column.label }, h("div", null, content));
   };
-  const body = rows.map(({ key, cells }) => h("tr", { "data-key": key }, cells.map(cell)));
-  return h("table", null, h("caption", null, caption), h("thead", null, h("tr", null, head)), h("tbody", null, body));
+  const colspan = columns.filter(Boolean).length;
+  const bodies = groups.map(({ key, title, rows }) =>
+    h(
+      "tbody",
+      { "data-key": key, class: title ? "group" : null },
+      title && h("tr.title", null, h("th", { scope: "rowgroup", colspan }, title)),
+      rows.map((row) => h("tr", { "data-key": row.key }, row.cells.map(cell))),
+    ),
+  );
+  return h("table", null, h("caption", null, caption), h("thead", null, h("tr", null, head)), bodies);
 }
 
 /**
@@ -196,13 +215,34 @@ export function pager(view, parameters, total) {
   );
 }
 
-/** @param {string} name */
-export function imageLink(name) {
+/**
+ * @param {string} name
+ * @param {string} [repository] is left out of the text, but not for screen readers
+ */
+export function imageLink(name, repository) {
+  const text = repository ? shortName(name.slice(repository.length)) : nameParts(name);
+  return h(
+    "a.name",
+    { href: link("image", { name }), "data-row": true, "aria-label": repository && shortName(name) },
+    text,
+  );
+}
+
+/**
+ * Returns the name of an image or a repository, with a muted registry, and with the places at which it may wrap.
+ * @param {string} name
+ */
+export function nameParts(name) {
   const slash = name.indexOf("/") + 1;
-  const path = shortDigest(name.slice(slash)).replace(/(:sha256-\w{12})\w{52}/, "$1…");
-  const segments = path.split(/(?<=[/:@])/).flatMap((segment) => [h("wbr", null), segment]);
-  const parts = [h("span.muted", null, name.slice(0, slash)), ...segments];
-  return h("a.name", { href: link("image", { name }), "data-row": true }, parts);
+  const segments = shortName(name.slice(slash))
+    .split(/(?<=[/:@])/)
+    .flatMap((segment) => [h("wbr", null), segment]);
+  return [h("span.muted", null, name.slice(0, slash)), ...segments];
+}
+
+/** @param {string} name */
+function shortName(name) {
+  return shortDigest(name).replace(/(:sha256-\w{12})\w{52}/, "$1…");
 }
 
 /**

@@ -1,10 +1,22 @@
-// The list of images, the worst outlook first.
+// The list of images: grouped by repository, or in one of the orders that compare single images.
 
 import { get, link } from "../api.js";
 import { copyButton } from "../clipboard.js";
 import { h } from "../dom.js";
 import { ago, count, number, sentence, size } from "../format.js";
-import { badge, callout, empty, heading, imageLink, OUTLOOKS, PAGE_ROWS, pager, switcher, table } from "../parts.js";
+import {
+  badge,
+  callout,
+  empty,
+  groupedTable,
+  heading,
+  imageLink,
+  nameParts,
+  OUTLOOKS,
+  PAGE_ROWS,
+  pager,
+  switcher,
+} from "../parts.js";
 
 /** @typedef {import("../../types.js").ImageRow} ImageRow */
 
@@ -12,9 +24,11 @@ const RECENT_MS = 30_000;
 
 /** @type {import("../../types.js").View} */
 export async function images(parameters, pendingStatus) {
+  // A list of problems begins with the worst.
+  const order = parameters.sort ?? (["at-risk", "attention"].includes(parameters.only ?? "") ? "outlook" : "name");
   const [status, list] = await Promise.all([
     pendingStatus,
-    get("images", { ...parameters, grouped: "true", limit: PAGE_ROWS }),
+    get("images", { ...parameters, sort: order, grouped: "true", limit: PAGE_ROWS }),
   ]);
   const hasPods = status.environment === "kubernetes";
   const to = (/** @type {import("../api.js").Parameters} */ changes) =>
@@ -23,11 +37,11 @@ export async function images(parameters, pendingStatus) {
   const filter = (text, only) => [text, to({ only }), (parameters.only ?? "") === only];
   /** @type {(label: string, sort: string, isAscending: boolean) => import("../parts.js").Column} */
   const sortable = (label, sort, isAscending) => {
-    const isCurrent = (parameters.sort ?? "outlook") === sort;
+    const isCurrent = order === sort;
     const isReversed = isCurrent && parameters.reverse === "true";
     const href = to({ sort, reverse: isCurrent && !isReversed ? "true" : null });
-    const order = isAscending === isReversed ? "descending" : "ascending";
-    return { label, header: h("a", { href }, label), sort: isCurrent && order, isNumber: !isAscending };
+    const direction = isAscending === isReversed ? "descending" : "ascending";
+    return { label, header: h("a", { href }, label), sort: isCurrent && direction, isNumber: !isAscending };
   };
   const columns = [
     sortable("Image", "name", true),
@@ -52,7 +66,18 @@ export async function images(parameters, pendingStatus) {
   ];
   const found = list.total === list.summary.images ? "" : `${number(list.total)} of `;
   const when = list.loading ? "so far…" : listAge(list.listed_at_ms);
-  const lead = `${found}${count(list.summary.images, "image")} ${when}`;
+  const atRisk = list.summary.fails + list.summary.bypassed;
+  const lead = [
+    `${found}${count(list.summary.images, "image")} ${when}`,
+    atRisk > 0 && [
+      " · ",
+      h("a.at-risk", { href: link("images", { only: "at-risk" }) }, `${number(atRisk)} would break in an outage`),
+    ],
+  ].flat();
+  const groups =
+    order === "name"
+      ? byRepository(list.images, Number(parameters.offset ?? 0), list.total)
+      : [{ key: "all", rows: list.images.map((image) => row(image)) }];
   const content = [
     heading("Images", lead, h("button.primary", { type: "button", "data-dialog": "warm" }, "Warm an image")),
     h(
@@ -70,7 +95,7 @@ export async function images(parameters, pendingStatus) {
     h(
       "div.card.flush",
       null,
-      list.images.length > 0 ? table("Images", columns, list.images.map(row)) : nothing(parameters, list.loading),
+      list.images.length > 0 ? groupedTable("Images", columns, groups) : nothing(parameters, list.loading),
     ),
     pager("images", parameters, list.total),
   ];
@@ -87,7 +112,7 @@ export function listAge(listedAtMs) {
 
 /**
  * Returns the badges of an image besides its outlook.
- * @param {Omit<ImageRow, "name" | "pods" | "replicas" | "in_store">} image
+ * @param {Omit<ImageRow, "name" | "repository" | "pods" | "replicas" | "in_store">} image
  */
 export function marks(image) {
   return [
@@ -102,14 +127,40 @@ export function marks(image) {
   ];
 }
 
-/** @param {ImageRow} image */
-function row(image) {
+/**
+ * Groups one page of the list, which is in the order of names. A repository with a single image needs no title.
+ * @param {ImageRow[]} images
+ * @param {number} offset
+ * @param {number} total
+ */
+function byRepository(images, offset, total) {
+  const groups = [...Map.groupBy(images, (image) => image.repository)];
+  return groups.map(([repository, members], at) => {
+    if (members.length === 1) return { key: repository, rows: members.map((image) => row(image)) };
+    const mayContinue = (at === 0 && offset > 0) || (at === groups.length - 1 && offset + images.length < total);
+    const amount = `${count(members.length, "image")}${mayContinue ? " on this page" : ""}`;
+    const title = h(
+      "div.badges",
+      null,
+      h("span.name", null, nameParts(repository)),
+      " ",
+      h("span.muted", null, amount),
+    );
+    return { key: repository, title, rows: members.map((image) => row(image, repository)) };
+  });
+}
+
+/**
+ * @param {ImageRow} image
+ * @param {string} [repository] that the title of the row's group names
+ */
+function row(image, repository) {
   const lastUse = image.used_at_ms === null ? "–" : ago(image.used_at_ms);
   const cells = [
     h(
       "div.badges",
       null,
-      h("span.copyable", null, imageLink(image.name), copyButton(image.name, image.name)),
+      h("span.copyable", null, imageLink(image.name, repository), copyButton(image.name, image.name)),
       marks(image),
     ),
     [badge(...OUTLOOKS[image.outlook]), image.outlook_reason && h("p.muted", null, sentence(image.outlook_reason))],
