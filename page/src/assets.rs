@@ -1,4 +1,4 @@
-//! The static files of the page.
+//! The static files of the page, and the pages of the manual that it shows.
 
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -6,13 +6,13 @@ use axum::response::{IntoResponse, Response};
 use crate::api::ApiError;
 
 macro_rules! files {
-    ($($name:literal),* $(,)?) => {
-        &[$(($name, include_str!(concat!("../static/", $name)))),*]
+    ($directory:literal: $($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!($directory, $name)))),*]
     };
 }
 
 /// Each file's path and content.
-pub(crate) const FILES: &[(&str, &str)] = files![
+pub(crate) const FILES: &[(&str, &str)] = files!["../static/":
     "index.html",
     "style.css",
     "icon.svg",
@@ -25,17 +25,34 @@ pub(crate) const FILES: &[(&str, &str)] = files![
     "dom.js",
     "format.js",
     "keys.js",
+    "markdown.js",
     "outage.js",
     "parts.js",
     "period.js",
     "views/history.js",
     "views/image.js",
     "views/images.js",
+    "views/manual.js",
     "views/nodes.js",
     "views/overview.js",
     "views/prefetches.js",
     "views/removals.js",
     "views/sources.js",
+];
+
+/// The path and content of each page of the manual that `static/views/manual.js` shows. The manual has no address that
+/// every installation could reach.
+pub(crate) const MANUAL: &[(&str, &str)] = files!["../../":
+    "docs/guides/page.md",
+    "docs/guides/pin-and-remove.md",
+    "docs/guides/prefetch.md",
+    "docs/guides/scale-and-drain.md",
+    "docs/guides/tags.md",
+    "docs/reference/glossary.md",
+    "docs/reference/retention.md",
+    "docs/reference/traffic.md",
+    "docs/runbooks/only-copy.md",
+    "docs/runbooks/outage.md",
 ];
 
 /// Serves the file that a request names.
@@ -44,7 +61,7 @@ pub(crate) async fn serve(method: Method, uri: Uri) -> Response {
         "" => "index.html",
         path => path,
     };
-    match FILES.iter().find(|(name, _)| *name == path) {
+    match FILES.iter().chain(MANUAL).find(|(name, _)| *name == path) {
         Some((name, content)) if method == Method::GET || method == Method::HEAD => {
             ([(header::CONTENT_TYPE, media_type(name))], *content).into_response()
         }
@@ -60,6 +77,7 @@ fn media_type(name: &str) -> &'static str {
     match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
+        Some("md") => "text/plain; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     }

@@ -1,5 +1,6 @@
 //! Tests of the requests that the page refuses. The tests with a browser and a cluster are in `tests/e2e`.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use async_trait::async_trait;
@@ -206,4 +207,14 @@ fn every_static_file_is_served() {
             );
         }
     }
+}
+
+#[test]
+fn scripts_name_exactly_the_pages_of_the_manual_that_are_served() {
+    let words = assets::FILES.iter().flat_map(|(_, text)| text.split(['"', '#']));
+    let named: BTreeSet<&str> = words
+        .filter(|word| word.starts_with("docs/") && word.ends_with(".md"))
+        .collect();
+    let served: BTreeSet<&str> = assets::MANUAL.iter().map(|(path, _)| *path).collect();
+    assert_eq!(named, served);
 }

@@ -49,6 +49,16 @@ export function act(verb, image, value) {
 }
 
 /**
+ * Returns the Markdown of a page of the manual.
+ * @param {string} path
+ */
+export async function manualPage(path) {
+  const response = await send(path, { signal: reading.signal });
+  if (!response.ok) throw new Error(`the server answered with ${response.status}`);
+  return response.text();
+}
+
+/**
  * Returns the address of a view.
  * @param {string} view
  * @param {Parameters} [parameters]
@@ -67,16 +77,24 @@ export function messageOf(error) {
  * @param {RequestInit} options
  */
 async function request(path, options) {
-  // The browser refuses to fetch an address with a login, which the user may have typed.
-  const url = new URL(`api/v1/${path}`, location.origin + location.pathname);
-  const signal = AbortSignal.any([AbortSignal.timeout(TIMEOUT_MS), options.signal ?? []].flat());
-  const response = await fetch(url, { ...options, signal }).catch(() => {
-    throw new Error("the server of this page does not respond");
-  });
+  const response = await send(`api/v1/${path}`, options);
   const body = await response.json().catch(() => null);
   if ([400, 404].includes(response.status) && body?.error) throw new WrongRequest(body.error);
   if (!response.ok || body === null) throw new Error(body?.error ?? `the server answered with ${response.status}`);
   return body;
+}
+
+/**
+ * @param {string} path
+ * @param {RequestInit} options
+ */
+function send(path, options) {
+  // The browser refuses to fetch an address with a login, which the user may have typed.
+  const url = new URL(path, location.origin + location.pathname);
+  const signal = AbortSignal.any([AbortSignal.timeout(TIMEOUT_MS), options.signal ?? []].flat());
+  return fetch(url, { ...options, signal }).catch(() => {
+    throw new Error("the server of this page does not respond");
+  });
 }
 
 /** @param {Parameters} parameters */

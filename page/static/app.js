@@ -9,6 +9,7 @@ import { fetchOutage, showOutage } from "./outage.js";
 import { callout, problems } from "./parts.js";
 import { image } from "./views/image.js";
 import { images } from "./views/images.js";
+import { manual, manualOfView } from "./views/manual.js";
 import { nodes } from "./views/nodes.js";
 import { overview } from "./views/overview.js";
 import { prefetches } from "./views/prefetches.js";
@@ -22,7 +23,7 @@ const SEARCH_DELAY_MS = 150;
 /** A view stays for this many failed refreshes, so that one lost request does not cost the user's place. */
 const FAILURES_IGNORED = 1;
 /** @type {Map<string, import("../types.js").View>} */
-const VIEWS = new Map(Object.entries({ overview, images, image, nodes, sources, removals, prefetches }));
+const VIEWS = new Map(Object.entries({ overview, images, image, nodes, sources, removals, prefetches, manual }));
 
 const main = byId("main", HTMLElement);
 const search = byId("search", HTMLInputElement);
@@ -93,16 +94,19 @@ function show(name, hash, title, content) {
   document.title = `${title} · kuik`;
   if (before.name !== name) main.replaceChildren();
   update(main, content);
+  byId("manual", HTMLAnchorElement).href = manualOfView(name);
   for (const tab of document.querySelectorAll("nav a[data-view]")) {
     tab.ariaCurrent = tab.getAttribute("data-view") === (name === "image" ? "images" : name) ? "page" : null;
   }
   if (document.activeElement === search || before.hash === hash) return;
   search.value = route().parameters.query ?? "";
-  const offset = (/** @type {string} */ address) => /offset=\d+/.exec(address)?.[0];
-  if (before.name && (before.name !== name || offset(before.hash) !== offset(hash))) {
+  const page = (/** @type {string} */ address) => /offset=\d+|page=[^&]+/.exec(address)?.[0];
+  if (before.name && (before.name !== name || page(before.hash) !== page(hash))) {
     main.focus({ preventScroll: true });
     scrollTo(0, 0);
   }
+  const { section } = route().parameters;
+  if (section) main.querySelector(`[data-anchor="${CSS.escape(section)}"]`)?.scrollIntoView();
 }
 
 /** Searches the list that is shown, or else the images. */
