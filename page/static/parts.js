@@ -32,7 +32,8 @@ export const ONLY_COPY_REASONS = {
   refused: "Its registry denies access: the credentials no longer work, or the repository is gone.",
 };
 export const OVERDUE =
-  "The tag gets no updates: its cool-down, or the time between its pulls, is longer than a new image lasts.";
+  "The tag gets no updates, because each new image is replaced before its cool-down has ended and a pull asks for it.";
+export const STALE = "The registry did not confirm the tag at the last check, so pulls get the last known image.";
 /** @type {Record<string, string>} */
 export const PERIODS = { "5m": "5 minutes", "1h": "hour", "24h": "24 hours", "7d": "7 days" };
 export const PAGE_ROWS = 50;
@@ -274,8 +275,18 @@ export function problems(status) {
   /** @type {[unknown, Tone, string, string][]} */
   const all = [
     [ready === 0, "bad", "No proxy is ready.", "No pull reaches the cache."],
-    [ready && ready < wanted, "warn", `${ready} of ${wanted} proxies are ready.`, "The cache serves only their nodes."],
-    [!status.quorum, "bad", "No quorum.", "Cached images are served, but no new ones are recorded."],
+    [
+      ready && ready < wanted,
+      "warn",
+      `${ready} of ${wanted} proxies are ready.`,
+      "Pulls on the other nodes do not reach the cache.",
+    ],
+    [
+      !status.quorum,
+      "bad",
+      "No quorum.",
+      "Too few cache nodes are up to record new images. Cached images are still served.",
+    ],
     [down.length, "warn", `${count(down.length, "cache node")} down:`, `${down.join(", ")}.`],
     [storeProblem, "warn", "Object store:", sentence(storeProblem?.message ?? "")],
     [

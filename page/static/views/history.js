@@ -51,7 +51,7 @@ export function history(image, tag) {
     const cells = [digestCell(digest), badge("Held back", "warn"), "–", "–", freezeAt(digest)];
     rows.unshift({ key: "held back", cells });
   }
-  const columns = ["Image", "State", "Served from", "Cached", "Action"].map((label) => ({ label }));
+  const columns = ["Image", "State", "First served", "Cached", "Action"].map((label) => ({ label }));
   const lead = rules(tag);
   return card("History", buttons, lead && h("p.muted", null, lead), table("History", columns, rows));
 }
@@ -65,8 +65,8 @@ function rules({ frozen, cool_down: coolDown, freshness, held_back: heldBack }) 
   const when = leftMs && (leftMs > 0 ? `in ${duration(leftMs)}` : "at the next check");
   const sentences = [
     frozen && "Pulls and new rewritten pods get the frozen image. Running pods are not restarted.",
-    coolDown && `The cool-down is ${coolDown}.`,
-    when && `The new image is served if its registry still has it ${when}.`,
+    coolDown && `A new image of this tag waits ${coolDown} before pulls get it (the cool-down).`,
+    when && `Pulls get the new image if its registry still has it ${when}.`,
     freshness && `The freshness policy is “${freshness}”.`,
   ];
   return sentences.filter(Boolean).join(" ");

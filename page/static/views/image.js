@@ -14,10 +14,12 @@ import {
   ONLY_COPY_REASONS,
   OUTLOOKS,
   OVERDUE,
+  STALE,
   table,
 } from "../parts.js";
 import { history } from "./history.js";
 import { marks } from "./images.js";
+import { manualLink } from "./manual.js";
 
 /** @typedef {import("../../types.js").ImageDetails} ImageDetails */
 /** @typedef {import("../dom.js").Child} Child */
@@ -30,7 +32,7 @@ const VERDICTS = {
   bypassed: "some pulls would fail",
   unknown: "new pods might not get it",
   older: "some pods would get an older image",
-  one_replica: "pulls would depend on one node",
+  one_replica: "pulls would depend on one cache node",
   served: "it would still be served",
 };
 /**
@@ -38,15 +40,17 @@ const VERDICTS = {
  * @type {Record<string, string>}
  */
 const REMEDIES = {
-  NoGrant: "Give the pod a pull secret for this repository, or its namespace an access rule, then recreate it.",
-  NeedsCredentials: "Give the pod a pull secret that works, or add an access rule with credentials, then recreate it.",
+  NoGrant:
+    "Give the pod a pull secret for this repository, or add an access rule for its namespace. Then recreate the pod.",
+  NeedsCredentials:
+    "Give the pod a pull secret that works, or add an access rule with credentials. Then recreate the pod.",
   SourceUnreachable: "Check the settings for this registry in the chart’s upstream.hosts, then recreate the pod.",
   PullPolicyAlways: "The chart’s value controllers.webhook.ignorePullPolicyAlways decides this.",
 };
 
 /** @type {import("../../types.js").View} */
-export async function image({ name }) {
-  const details = await get("image", { name });
+export async function image({ name }, pendingStatus) {
+  const [status, details] = await Promise.all([pendingStatus, get("image", { name })]);
   const [, tone] = OUTLOOKS[details.outlook];
   const reason = details.outlook_reason ?? "the cache has all of it";
   const frozen = details.history?.frozen ?? false;
@@ -69,7 +73,7 @@ export async function image({ name }) {
       h("strong", null, `If its registry went down now, ${VERDICTS[details.outlook]}.`),
       ` ${sentence(reason)}`,
     ),
-    ...notes(details),
+    ...notes(details, status.environment === "kubernetes" ? "kubectl kuik" : "kuik"),
     h("div.pair", null, details.digest !== null && facts(details), users(details)),
     details.history && history(details.image, details.history),
     ...details.manifests.filter((manifest) => manifest.blobs.length > 0).map(blobs),
@@ -86,9 +90,13 @@ function buttons({ image, digest, pinned, removed, why_it_stays: whyItStays, cac
   return h(
     "div.buttons",
     null,
-    button("warm", "warm", "Warm", { class: !isKnown && "primary" }),
-    pinned ? button("pin", "unpin", "Unpin") : button("pin", "pin", "Pin"),
-    isKnown && !image.includes("@") && button("check", "check", "Check now"),
+    button("warm", "warm", "Warm", { class: !isKnown && "primary", title: "Download the image into the cache now" }),
+    pinned
+      ? button("pin", "unpin", "Unpin")
+      : button("pin", "pin", "Pin", { title: "Keep the image even if it is unused, or the cache is full" }),
+    isKnown &&
+      !image.includes("@") &&
+      button("check", "check", "Check now", { title: "Ask the registry whether the tag has moved" }),
     isKnown &&
       !removed &&
       button("remove", "remove", "Remove", {
@@ -102,8 +110,9 @@ function buttons({ image, digest, pinned, removed, why_it_stays: whyItStays, cac
 /**
  * Returns what is unusual about the image.
  * @param {ImageDetails} details
+ * @param {string} program with which the user reaches this cache
  */
-function notes(details) {
+function notes(details, program) {
   const {
     removal,
     source_trouble: trouble,
@@ -129,7 +138,7 @@ function notes(details) {
           null,
           Object.hasOwn(REMEDIES, reason)
             ? REMEDIES[reason]
-            : "A pod is rewritten when it is created: recreate it once the reason is gone.",
+            : "kuik points a pod at the cache only when the pod is created. Remove the reason, then recreate the pod.",
         ),
       ),
   );
@@ -140,10 +149,19 @@ function notes(details) {
         "The cache has the only copy.",
         `${ONLY_COPY_REASONS[onlyCopy.reason]} `,
         onlyCopy.since_ms && `That began ${ago(onlyCopy.since_ms)}. `,
-        "Pulls through the cache work, and direct pulls fail. Pin the image if it must never expire. ",
-        "Keep it in a file with ",
-        h("code", null, "kubectl kuik save --cached --only only-copy -o only-copies.tar"),
+        "Pulls through the cache work, and direct pulls fail. ",
+        details.pinned
+          ? "The image is pinned, so even a full cache keeps it. "
+          : "By default such an image never expires, but a full cache may evict it while it is unused. Pin it to prevent that. ",
+        h("a", { href: manualLink("docs/runbooks/only-copy.md") }, "What else to do"),
+        h(
+          "p",
+          null,
+          "Save all such images to a file: ",
+          command(`${program} save --cached --only only-copy -o only-copies.tar`),
+        ),
       ),
+    details.stale && !onlyCopy && note("plain", "Stale.", STALE),
     details.history?.overdue && note("warn", "Overdue.", OVERDUE),
     details.caveat && callout("warn", sentence(details.caveat)),
     removal && note("plain", `Removed ${ago(removal.at_ms)}.`, sentence(details.removal_explanation ?? "")),
@@ -156,7 +174,9 @@ function notes(details) {
         failure(trouble, details.source_failed_ms_ago),
         details.advice && h("p", null, details.advice),
       ),
-    missingAt !== null && !onlyCopy && note("warn", "Its registry does not have it.", `It said so ${ago(missingAt)}.`),
+    missingAt !== null &&
+      !onlyCopy &&
+      note("warn", "Its registry does not have it.", `The registry said so ${ago(missingAt)}.`),
     similar.length > 0 &&
       note("plain", "Did you mean", ...similar.flatMap((name, at) => [at > 0 && " or ", imageLink(name)]), "?"),
     ...notRewritten,

@@ -13,14 +13,44 @@ import {
   imageLink,
   nameParts,
   OUTLOOKS,
+  OVERDUE,
   PAGE_ROWS,
   pager,
+  STALE,
   switcher,
+  terms,
 } from "../parts.js";
 
 /** @typedef {import("../../types.js").ImageRow} ImageRow */
 
 const RECENT_MS = 30_000;
+/**
+ * What each filter selects, unless its name says so.
+ * @type {Map<string | undefined, string>}
+ */
+const FILTER_MEANINGS = new Map([
+  ["at-risk", "Some pulls of these images would fail if their registry went down now."],
+  ["held", "These tags do not follow their registry at present: they are frozen, or a new image is cooling down."],
+  ["only-copy", "The registry has lost these images, or denies access to them. The cache has the only copy."],
+  ["stale", "The registry did not confirm these tags at the last check, so pulls get the last known image."],
+]);
+/** @type {[string, string][]} */
+const TERMS = [
+  ["In an outage", "What new pods would get if the image’s registry went down now. The manual calls this the outlook."],
+  ["Served", "Pulls would work."],
+  ["One replica", "Pulls would work, but only one cache node has some of the image’s layers."],
+  ["Older image", "The tag has moved, and some pods would get its previous image."],
+  ["Bypassed", "The image is cached, but some pods pull it directly from its registry."],
+  ["Would fail", "The cache lacks some of the image, or no pull reaches the cache."],
+  ["Replicas", "How many cache nodes have the image. If its layers differ in that, the lowest number counts."],
+  ["Pinned", "The cache keeps the image even if it is unused, or the cache is full."],
+  ["Only copy", "The registry has lost the image, or denies access to it. It cannot be downloaded again."],
+  ["Stale", STALE],
+  ["Offline", "kuik is set never to contact the image’s registry."],
+  ["Frozen", "The tag stays at one image, whatever its registry has."],
+  ["Cooling down", "The tag has a new image, which pulls get only after a waiting time: the cool-down."],
+  ["Overdue", OVERDUE],
+];
 
 /** @type {import("../../types.js").View} */
 export async function images(parameters, pendingStatus) {
@@ -91,6 +121,7 @@ export async function images(parameters, pendingStatus) {
           `${parameters.registry} ×`,
         ),
     ),
+    FILTER_MEANINGS.has(parameters.only) && h("p.muted", null, FILTER_MEANINGS.get(parameters.only)),
     list.caveat && callout("warn", sentence(list.caveat)),
     h(
       "div.card.flush",
@@ -98,6 +129,7 @@ export async function images(parameters, pendingStatus) {
       list.images.length > 0 ? groupedTable("Images", columns, groups) : nothing(parameters, list.loading),
     ),
     pager("images", parameters, list.total),
+    terms(TERMS),
   ];
   return { title: "Images", content, isLoading: list.loading };
 }

@@ -4,6 +4,7 @@
 import { link, manualPage, WrongRequest } from "../api.js";
 import { h } from "../dom.js";
 import { render } from "../markdown.js";
+import { callout } from "../parts.js";
 
 const GUIDE = "docs/guides/page.md";
 /**
@@ -29,10 +30,13 @@ const PAGES = new Set([
 ]);
 
 /** @type {import("../../types.js").View} */
-export async function manual({ page = GUIDE }) {
+export async function manual({ page = GUIDE }, pendingStatus) {
   if (!PAGES.has(page)) throw new WrongRequest(`this program does not contain the page ${page} of the manual`);
   const blocks = render(await manualPage(page), (target, text) => reference(page, target, text));
+  const isOnMachine = (await pendingStatus).environment === "machine";
   const content = [
+    isOnMachine &&
+      callout("plain", "This cache does not run on Kubernetes. Where the manual says “kubectl kuik”, type “kuik”."),
     h("article.card.manual", { "data-key": page }, blocks),
     h("p.muted", null, `This is ${page} of kuik’s manual. The whole manual is in kuik’s source and packages.`),
   ];

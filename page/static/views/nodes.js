@@ -2,7 +2,7 @@
 
 import { h } from "../dom.js";
 import { count, duration, number, percent, sentence, shortDigest, size } from "../format.js";
-import { badge, bar, callout, card, diskBar, heading, table } from "../parts.js";
+import { badge, bar, callout, card, diskBar, heading, table, terms } from "../parts.js";
 
 /** @typedef {import("../../types.js").Status} Status */
 
@@ -45,7 +45,7 @@ export async function nodes(_parameters, pendingStatus) {
       callout(
         "bad",
         h("strong", null, "The images in use do not fit."),
-        ` About ${size(missingBytes)} are missing on a disk.`,
+        ` A cache node needs about ${size(missingBytes)} more space.`,
       ),
     irreplaceable &&
       callout(
@@ -55,25 +55,35 @@ export async function nodes(_parameters, pendingStatus) {
           null,
           `${count(irreplaceable.count, "image")} (${size(irreplaceable.bytes)}) cannot be fetched again.`,
         ),
-        " The cache keeps an image if its registry has lost it, refuses it or does not answer.",
+        " These images are unused, but they stay because their registry has lost them, denies access, or does not answer.",
       ),
     backlog && backlog.left > 0 && callout("plain", h("strong", null, sentence(backlog.work)), ` ${backlog.detail}`),
     h("div.card.flush", null, table("Cache nodes", columns, status.nodes.map(row))),
     status.object_store && objectStore(status.object_store),
     downloads(status),
+    terms([
+      ["Cache node", "One of the servers that store the images. It is not a node of Kubernetes."],
+      ["Blobs", "The layers and configurations of images that the cache node stores."],
+      ["Replicas", "How many blobs the cache node has, of the blobs that it should have."],
+      ["Quorum", "A majority of the cache nodes. It is needed to record new images, but not to serve cached images."],
+      [
+        "Leader",
+        "The cache node that coordinates the changes to the list of images. The followers copy these changes.",
+      ],
+    ]),
   ];
   return { title: "Nodes", content };
 }
 
 /**
- * Says how many more nodes may fail.
+ * Says how many more nodes may fail without a loss of the quorum.
  * @param {Status} status
  */
 export function tolerance({ quorum, failure_tolerance: spare, shared_machine: shared }) {
   if (!quorum) return "no quorum";
-  if (shared) return `cannot lose machine ${shared.machine}`;
+  if (shared) return `machine ${shared.machine} must not fail`;
   if (spare === null) return "with a quorum";
-  return spare ? `can lose ${spare} more` : "cannot lose a node";
+  return spare ? `${spare} may fail` : "none may fail";
 }
 
 /**
@@ -118,7 +128,7 @@ function row({ name, state, status, error, lag, may_stop: mayStop, lost_volume: 
   const cells = [
     [
       h("span.name", { tabindex: -1, "data-row": true }, name),
-      status && h("p.muted", null, status.role, lag ? `, ${number(lag)} behind` : null),
+      status && h("p.muted", null, status.role, lag ? `, ${count(lag, "change")} behind` : null),
     ],
     [badge(...STATES[state]), ...remarks.map((remark) => h("p.muted", null, remark))],
     status ? diskBar(status) : "–",
@@ -144,7 +154,7 @@ function sending({ readers, sent_bytes: total, sent_bytes_per_second: rate, queu
 function objectStore({ url, home, objects, waiting, saved_ms_ago: savedMsAgo, problem }) {
   const all = [
     ["Bucket", url ?? "not configured"],
-    ["Blobs belong", HOMES[home] ?? home],
+    ["Blobs are kept", HOMES[home] ?? home],
     ["Stored", `${size(objects.bytes)} in ${count(objects.count, "blob")}`],
     ["To upload", waiting > 0 && count(waiting, "blob")],
     ["Metadata saved", savedMsAgo !== null && `${duration(savedMsAgo)} ago`],

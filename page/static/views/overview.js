@@ -128,7 +128,9 @@ function outlook(list, { proxy_address: proxy }, recentlyFailed) {
             { href: link("images", { only: "only-copy" }) },
             `The cache has the only copy of ${count(summary.only_copies, "image")}`,
           ),
-          ".",
+          summary.only_copies === 1
+            ? ": its registry has lost it, or denies access."
+            : ": their registries have lost them, or deny access.",
         ),
       caveat && h("p", null, sentence(caveat)),
       listAge(listedAtMs) && h("p.muted", null, sentence(listAge(listedAtMs))),

@@ -25,7 +25,7 @@ export async function removals(parameters, pendingStatus) {
   const nothing = empty(parameters.query ? "No removed image matches." : "No image has been deleted yet.");
   const content = [
     heading("Removed images", `The last 10,000 removals and their reasons${except}`),
-    waiting.total > 0 && callout("plain", "Still served until the end of the grace period: ", waitingLink),
+    waiting.total > 0 && callout("plain", "Not deleted yet, and served until the grace period ends: ", waitingLink),
     h("div.card.flush", null, rows.length > 0 ? table("Removed images", columns, rows) : nothing),
     pager("removals", parameters, list.total),
   ];
