@@ -66,10 +66,11 @@ export function showOutage(outage) {
   const isSevere = outage.recentlyFailed > 0 && troubles.some(({ kind }) => kind !== "repositories");
   [banner.className, banner.ariaLabel] = [isSevere ? "bad" : "warn", "Failing registries"];
   const { stale, failed } = outage.total;
+  // Only the counts of the whole cache are complete, and they may include registries that the headline does not name.
   const counts = h(
     "p",
     null,
-    `In the last ${PERIODS[PERIOD]}, the cache rescued ${count(stale, "pull")}, and ${count(failed, "request")} failed. `,
+    `In the last ${PERIODS[PERIOD]}, the cache rescued ${count(stale, "pull")} in total, and ${count(failed, "request")} failed. `,
     h("a", { href: link("sources", { period: PERIOD }) }, "See which"),
   );
   update(details, h("div", null, counts, explanation(troubles)));

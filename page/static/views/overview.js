@@ -100,6 +100,8 @@ function outlook(list, { proxy_address: proxy }, recentlyFailed) {
   const legend = kinds.map((kind) =>
     h(`li.${OUTLOOKS[kind][1]}`, null, h("strong", null, number(summary[kind])), ` ${OUTLOOKS[kind][0].toLowerCase()}`),
   );
+  // A bar that is all green would contradict the failures.
+  const hasBar = summary.images > 0 && (recentlyFailed === 0 || summary.served < summary.images);
   const named = images.map((row) => {
     const [label, reason] = concern(row);
     return h("li", { "data-key": row.name }, h("div", null, imageLink(row.name), label), h("p.muted", null, reason));
@@ -134,7 +136,7 @@ function outlook(list, { proxy_address: proxy }, recentlyFailed) {
         ),
       caveat && h("p", null, sentence(caveat)),
       listAge(listedAtMs) && h("p.muted", null, sentence(listAge(listedAtMs))),
-      summary.images > 0 && [
+      hasBar && [
         bar(
           summary.images,
           ...kinds.map((kind) => /** @type {[number, string]} */ ([summary[kind], OUTLOOKS[kind][1]])),
@@ -187,11 +189,17 @@ function figures({ total }, status) {
         ? `${percent(total.saved_bytes, total.served_bytes)} of ${size(total.served_bytes)} served${byPeers(total)}`
         : "not downloaded again",
     ],
-    ["Pulls rescued", number(total.stale), `served without their registry; ${count(total.failed, "request")} failed`],
+    ["Pulls rescued", number(total.stale), "served without their registry", `${count(total.failed, "request")} failed`],
     ["Cache nodes", `${up} of ${status.nodes.length}`, tolerance(status)],
   ];
-  const figure = (/** @type {string[]} */ [name, value, note]) =>
-    h("div.card", { "data-key": name }, h("dt", null, name), h("dd.value", null, value), h("dd.muted", null, note));
+  const figure = (/** @type {string[]} */ [name, value, ...notes]) =>
+    h(
+      "div.card",
+      { "data-key": name },
+      h("dt", null, name),
+      h("dd.value", null, value),
+      notes.map((note) => h("dd.muted", null, note)),
+    );
   return h("dl.figures", null, all.map(figure));
 }
 
