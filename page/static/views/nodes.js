@@ -76,7 +76,7 @@ export async function nodes(_parameters, pendingStatus) {
 }
 
 /**
- * Says how many more nodes may fail without a loss of the quorum.
+ * Says how many more nodes may fail.
  * @param {Status} status
  */
 export function tolerance({ quorum, failure_tolerance: spare, shared_machine: shared }) {

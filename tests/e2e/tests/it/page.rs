@@ -4,6 +4,8 @@ pub(crate) mod browser;
 mod large;
 mod login;
 mod looks;
+mod newcomer;
+mod outage;
 mod questions;
 pub(crate) mod scene;
 mod screenshot;

@@ -191,6 +191,18 @@ impl Browser {
         self.press(text);
     }
 
+    /// Returns the text on the clipboard, by pasting it into a field of its own.
+    pub(super) fn clipboard(&self) -> String {
+        self.run(
+            "document.body.appendChild(document.createElement('textarea')).focus()",
+            &[],
+        );
+        let paste = json!({"type": "keyDown", "commands": ["paste"]});
+        self.devtools("Input.dispatchKeyEvent", &paste);
+        let take = "const field = document.querySelector('textarea'); field.remove(); return field.value";
+        self.run(take, &[]).as_str().unwrap().to_owned()
+    }
+
     pub(super) fn resize(&self, width: u32, height: u64, scale: f64) {
         let metrics = json!({"width": width, "height": height, "deviceScaleFactor": scale, "mobile": false});
         self.devtools("Emulation.setDeviceMetricsOverride", &metrics);

@@ -71,9 +71,9 @@ fn first_view_does_not_wait_for_the_list_and_the_list_is_paged() {
     );
     browser.choose("Images");
     browser.choose("Next");
-    browser.expect(&["51–100 of 100,000"]);
+    browser.expect(&["51–100 of 100,000", "team/app-0 50 images on this page"]);
     assert_eq!(
-        browser.run("return document.querySelectorAll('tbody tr').length", &[]),
+        browser.run("return document.querySelectorAll('[data-row]').length", &[]),
         50
     );
     browser.search("app-19:4999");

@@ -137,6 +137,11 @@ fn only_the_right_password_gets_in_and_other_sites_do_not() {
         ]);
     }
     assert_eq!(browser.accessibility_findings(), json!([]));
+    // Over plain HTTP, only a page from loopback gets the browser's usual interface to the clipboard.
+    assert_eq!(browser.run("return 'clipboard' in navigator", &[]), false);
+    browser.choose("Copy the name");
+    browser.expect(&["Copied"]);
+    assert_eq!(browser.clipboard(), NGINX);
     browser.choose("Pin");
     browser.expect(&["is pinned by CachedImage nginx"]);
     assert_eq!(

@@ -150,7 +150,11 @@ fn tag_is_rolled_back_and_its_loss_is_shown() {
     world.source.remove(good.repository().as_str());
     std::thread::sleep(CHECK_EXPIRED);
     browser.choose("Check now");
-    browser.expect(&["The cache has the only copy. Its registry no longer has it."]);
+    browser.expect(&[
+        "The cache has the only copy. Its registry no longer has it.",
+        "a full cache may evict it",
+        "to a file: kuik save --cached",
+    ]);
     assert_eq!(browser.accessibility_findings(), serde_json::json!([]));
     browser.save_screenshot(&std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("history.png"));
     browser.choose("Overview");
@@ -168,7 +172,7 @@ fn open_page_follows_the_loss_of_nodes() {
     let browser = Browser::start(Input::Keyboard);
     let (cluster, page) = (&world.cluster, world.cluster.page_url());
     browser.open(&format!("{page}/#/nodes"));
-    browser.expect(&["can lose 1 more", "Yes The other nodes have a quorum"]);
+    browser.expect(&["3 cache nodes; 1 may fail", "Yes The other nodes have a quorum"]);
     browser.press("jj");
 
     // The first node to go has a replica of the layer of nginx.

@@ -81,7 +81,7 @@ fn screenshot_for_the_readme() {
     let browser = Browser::start(Input::Mouse);
     browser.prefer("light");
     browser.open(&format!("{}/#/?period=5m", cluster.page_url()));
-    browser.expect(&["1 of 15 images would break", "quay.test Failing"]);
+    browser.expect(&["1 of 15 images would break", "quay.test is down.", "quay.test Failing"]);
     let below_storage =
         "return Math.round([...document.querySelectorAll('.pair')].pop().getBoundingClientRect().bottom) + 14";
     let height = browser.run(below_storage, &[]);
