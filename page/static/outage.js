@@ -98,7 +98,7 @@ function failedRepositories({ failures }) {
  * @param {Source} source
  * @returns {Kind | null}
  */
-function kindOf({ state, failures, images }) {
+function kindOf({ state, failures, images, traffic }) {
   if (state === "rate_limited") return "rateLimited";
   if (state === "partly_failing") return "repositories";
   if (state !== "failing") return null;
@@ -109,7 +109,7 @@ function kindOf({ state, failures, images }) {
   const unanswered = past.filter((failure) => !failure.asked_for);
   if (unanswered.length === 0) return "errors";
   // A host that has never delivered an image may be misspelt, and a failure with a kind needs another setting.
-  const hasDelivered = images.images > images.fails;
+  const hasDelivered = traffic.hits > 0 || images.images > images.fails;
   return hasDelivered && unanswered.some((failure) => !failure.kind) ? "down" : "unreachable";
 }
 
