@@ -24,6 +24,30 @@ use daemon::shutdown::{Cause, Ended};
 use crate::config::Config;
 use pin_and_remove::Change;
 
+/// The examples in the help of the subcommands.
+const EXAMPLES: &str = "\
+kuik-cache-node pin nginx:1.27 --config node.toml
+kuik-cache-node unpin nginx:1.27 --config node.toml
+kuik-cache-node remove nginx:1.27 --config node.toml
+kuik-cache-node gc --config node.toml
+kuik-cache-node recover --config node.toml
+kuik-cache-node recover --apply --lost 1,2 --config node.toml
+kuik-cache-node finalize-upgrade --config node.toml
+kuik-cache-node check-store s3://images/kuik
+kuik-cache-node move-blobs --to store --config node.toml
+kuik-cache-node take-over-store --config node.toml
+kuik-cache-node check nginx:1.27 --config node.toml
+kuik-cache-node backup --config node.toml > kuik.backup
+kuik-cache-node restore --config node.toml < kuik.backup
+kuik-cache-node fsck --data node-0
+kuik-cache-node tunnel --config node.toml
+";
+
+/// Adds examples to the help of the subcommands of `kuik-cache-node`.
+pub fn with_examples(program: clap::Command) -> clap::Command {
+    admin_commands::with_examples(program, EXAMPLES, &str::to_owned)
+}
+
 /// A subcommand of `kuik-cache-node`. New commands belong here, because programs may match [`NodeCommand`] exhaustively.
 #[derive(Subcommand)]
 #[non_exhaustive]
@@ -179,7 +203,12 @@ mod tests {
     ];
 
     fn binary() -> clap::Command {
-        CliCommand::augment_subcommands(clap::Command::new("kuik-cache-node"))
+        with_examples(CliCommand::augment_subcommands(clap::Command::new("kuik-cache-node")))
+    }
+
+    #[test]
+    fn every_command_has_an_example_that_it_accepts() {
+        testkit::reference::assert_examples_parse(&binary());
     }
 
     #[test]

@@ -52,7 +52,7 @@ mod zones;
 
 pub use admin::finalize_upgrade::finalize_upgrade;
 pub use admin::leader_request::LeaderRequestError;
-pub use admin::{CliCommand, NodeCommand};
+pub use admin::{CliCommand, NodeCommand, with_examples};
 pub use config::Config;
 pub use deprecated::*;
 pub use node::{StartError, start};

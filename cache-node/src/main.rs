@@ -5,13 +5,15 @@ use std::process::ExitCode;
 
 use cache_node::{CliCommand, Config, start};
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 use daemon::readiness::Readiness;
 use daemon::runtime::Failure;
 use daemon::shutdown::{Ended, GRACE_DEFAULT, Shutdown};
 use daemon::telemetry::{self, Metrics};
 
-/// A cache node: stores blobs, votes on metadata, serves registry clients, proxies and other cache nodes.
+/// A server of kuik's image cache. Without a command, it runs the cache node.
+///
+/// The commands are for administrators who have no kuik or kubectl kuik. Run them where a cache node runs.
 #[derive(Parser)]
 #[command(
     name = "kuik-cache-node",
@@ -32,7 +34,8 @@ struct Arguments {
 
 fn main() -> ExitCode {
     daemon::version::set_commit(option_env!("KUIK_COMMIT"));
-    let arguments = Arguments::parse();
+    let command = cache_node::with_examples(Arguments::command());
+    let arguments = Arguments::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit());
     match (arguments.command, arguments.config) {
         (Some(command), _) => command.run(),
         (None, Some(config)) => daemon::runtime::run(run(&config, arguments.exit_with_stdin)),

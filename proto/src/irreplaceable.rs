@@ -37,12 +37,12 @@ impl fmt::Display for Irreplaceable {
         if count == 1 {
             write!(
                 f,
-                "1 image ({size}) stays, since its registry has lost it, refuses it or does not answer"
+                "1 image ({size}) does not expire, because its registry has lost it, refuses it or does not answer"
             )
         } else {
             write!(
                 f,
-                "{count} images ({size}) stay, since their registries have lost them, refuse them or do not answer"
+                "{count} images ({size}) do not expire, because their registries have lost them, refuse them or do not answer"
             )
         }
     }

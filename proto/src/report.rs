@@ -2,7 +2,7 @@
 //!
 //! | request | document |
 //! |---|---|
-//! | `GET /status` | [`NodeStatus`] |
+//! | `GET /status` | [`ExtendedNodeStatus`], which contains a [`NodeStatus`] |
 //! | `GET /images?limit=N&after=IMAGE` | [`ImagesReport`]; earlier releases ignore the parameters |
 //! | `GET /removals` | a list of [`RemovedImage`] |
 //! | `GET /explain?image=IMAGE` | [`ExplainReport`]; 404 if the node does not know the image |
@@ -121,6 +121,27 @@ pub struct NodeStatus {
     /// The parent cache. `None` if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<ParentStatus>,
+}
+
+/// A [`NodeStatus`] with the fields that were added after its release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtendedNodeStatus {
+    /// The released fields.
+    #[serde(flatten)]
+    pub status: NodeStatus,
+    /// Milliseconds until the rollback window of an upgrade ends, as this node counts them. `None` if no window is open.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_window_left_ms: Option<u64>,
+}
+
+impl From<NodeStatus> for ExtendedNodeStatus {
+    fn from(status: NodeStatus) -> Self {
+        Self {
+            status,
+            rollback_window_left_ms: None,
+        }
+    }
 }
 
 /// What a node has got from its parent cache.

@@ -1,27 +1,29 @@
 //! What the shared port serves, and to whom: its registries, accounts and certificate (ADR 49).
 
+mod certificate;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use daemon::reload::{Current, Reloader};
 use daemon::task::TaskSet;
-use daemon::tls::serving::{self, CertificateFiles};
+use daemon::tls::serving::CertificateFiles;
 use distribution::RegistryError;
 use http::HeaderValue;
 use oci::mirror_path::from_crio_path;
 use oci::{Repository, RepositoryName, SourceHost};
 use proto::share::ShareSettings;
 use rustls::ServerConfig;
-use rustls::sign::CertifiedKey;
 
 use super::accounts::{AccountFiles, Accounts};
 use crate::error::PullError;
+use certificate::Certificate;
 
 pub(crate) struct Share {
     pub settings: ShareSettings,
     hosts: BTreeSet<SourceHost>,
     accounts: Option<Current<Accounts>>,
-    certificate: Option<Current<CertifiedKey>>,
+    certificate: Option<Certificate>,
 }
 
 impl Share {
@@ -32,14 +34,13 @@ impl Share {
         Arc::new(Self {
             hosts: settings.hosts().collect(),
             accounts: accounts.map(|files| Reloader::new(files).start(None, tasks)),
-            certificate: certificate
-                .map(|(cert, key)| Reloader::new(CertificateFiles { cert, key }).start(None, tasks)),
+            certificate: certificate.map(|(cert, key)| Certificate::start(CertificateFiles { cert, key }, tasks)),
             settings,
         })
     }
 
     pub(crate) fn tls(&self) -> Option<Arc<ServerConfig>> {
-        self.certificate.clone().map(serving::server_config)
+        self.certificate.as_ref().map(Certificate::server_config)
     }
 
     /// Returns the account of a request; `None` for an anonymous client, if the port admits those.
@@ -77,13 +78,7 @@ impl Share {
             .accounts()
             .map(|accounts| accounts.problems.clone())
             .unwrap_or_default();
-        if self
-            .certificate
-            .as_ref()
-            .is_some_and(|current| current.borrow().is_none())
-        {
-            problems.push("its certificate or key is missing or invalid: see the log".to_owned());
-        }
+        problems.extend(self.certificate.iter().flat_map(Certificate::problems));
         problems
             .iter()
             .map(|problem| format!("shared port: {problem}"))

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use daemon::admin::AdminError;
 use meta::{Visibility, view};
 use oci::{ImageReference, Repository};
-use proto::report::{ExplainReport, ImagesReport, MissingReport, NodeStatus, RemovedImage};
+use proto::report::{ExplainReport, ExtendedNodeStatus, ImagesReport, MissingReport, RemovedImage};
 use raft::MetaHandle;
 
 use crate::access::read_access::ReadAccess;
@@ -37,7 +37,7 @@ impl RedactedReports {
     }
 
     /// Returns [`Reports::status`], redacted.
-    pub(crate) async fn status(&self) -> NodeStatus {
+    pub(crate) async fn status(&self) -> ExtendedNodeStatus {
         let mut status = self.reports.status().await;
         if self.read_access.is_enforced() {
             for fill in &mut status.fills {
@@ -64,7 +64,7 @@ impl RedactedReports {
             // Warnings about credentials name the repositories that the credentials are for.
             status.warnings = [self.reports.rule_problems(), self.reports.share_problems()].concat();
         }
-        status
+        self.reports.extend(status)
     }
 
     /// Returns [`Reports::images`] without private images.

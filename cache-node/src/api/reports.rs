@@ -21,7 +21,9 @@ use meta::{ChildReference, Read, Visibility, view};
 use oci::Repository;
 use proto::object_store::ObjectStoreStatus;
 use proto::prepared_restore;
-use proto::report::{DiskSpace, FillProgress, NodeStatus, ParentStatus, Role, SourceAnswer, SourceTrouble};
+use proto::report::{
+    DiskSpace, ExtendedNodeStatus, FillProgress, NodeStatus, ParentStatus, Role, SourceAnswer, SourceTrouble,
+};
 use proto::shortage::Shortage;
 use proto::v1::{BadCopies, MissingCopies, ScrubProgress};
 use raft::{LocalView, MetaHandle, RaftStatus};
@@ -38,6 +40,7 @@ use crate::blob_store::provenance::Provenance;
 use crate::clock::milliseconds;
 use crate::images::desired::status_log::ImageStatusLog;
 use crate::images::gc::requests::GcRequests;
+use crate::membership::feature_level::RollbackTimeLeft;
 use crate::object_store::{self, Objects};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
@@ -97,6 +100,7 @@ pub(crate) struct ReportParts {
     pub status_log: Arc<ImageStatusLog>,
     /// The periodic background jobs.
     pub workers: Workers,
+    pub rollback_time_left: RollbackTimeLeft,
 }
 
 impl Reports {
@@ -123,6 +127,13 @@ impl Reports {
     /// Returns this node's view of itself and of the cluster.
     pub(crate) async fn status(&self) -> NodeStatus {
         self.examine().await.0
+    }
+
+    /// Adds the fields that [`NodeStatus`] lacks.
+    pub(crate) fn extend(&self, status: NodeStatus) -> ExtendedNodeStatus {
+        let mut extended = ExtendedNodeStatus::from(status);
+        extended.rollback_window_left_ms = self.parts.rollback_time_left.borrow().map(milliseconds);
+        extended
     }
 
     /// Returns [`Reports::status`], and the kind of each problem.

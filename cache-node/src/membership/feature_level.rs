@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use meta::{FeatureLevel, NodeId, Outcome, ReadError, view};
 use raft::{MetaHandle, RaftStatus, WriteError};
+use tokio::sync::watch;
 
 use crate::worker::{Next, Worker, WorkerError, Workers};
 use choice::{TooOld, next_command, supported_by_all};
@@ -32,13 +33,19 @@ pub(crate) enum NotRaised {
     Refused(Outcome),
 }
 
+/// The time that is left of the rollback window; `None` while no window is open.
+pub(crate) type RollbackTimeLeft = watch::Receiver<Option<Duration>>;
+
 /// Starts the worker. The progress of the rollback window is saved in `data_dir`.
-pub(crate) fn start(metadata: MetaHandle, data_dir: PathBuf, workers: &Workers) {
+pub(crate) fn start(metadata: MetaHandle, data_dir: PathBuf, workers: &Workers) -> RollbackTimeLeft {
+    let (time_left, receiver) = watch::channel(None);
     workers.start(LevelUpdates {
         metadata,
         data_dir,
         window: None,
+        time_left,
     });
+    receiver
 }
 
 struct LevelUpdates {
@@ -46,6 +53,7 @@ struct LevelUpdates {
     data_dir: PathBuf,
     /// `None` until the first step has read the saved progress.
     window: Option<RollbackWindow>,
+    time_left: watch::Sender<Option<Duration>>,
 }
 
 impl Worker for LevelUpdates {
@@ -58,7 +66,9 @@ impl Worker for LevelUpdates {
             self.window = Some(RollbackWindow::resume(&self.data_dir, self.metadata.boot_count()).await);
             return Ok(Next::Interval);
         };
-        let Some(level) = window.advance(next_level(&self.metadata)?).await else {
+        let due = window.advance(next_level(&self.metadata)?).await;
+        self.time_left.send_replace(window.time_left());
+        let Some(level) = due else {
             return Ok(Next::Interval);
         };
         match raise(&self.metadata, level).await {

@@ -201,6 +201,7 @@ impl Domain {
         let share = config.share.clone().map(|settings| Share::start(settings, &base.tasks));
         let reports = Arc::new(Reports::new(ReportParts {
             share: share.clone(),
+            rollback_time_left: base.rollback_time_left.clone(),
             balancer: Arc::clone(&balancer),
             swarms: Arc::clone(&swarms),
             gc_requests: base.gc_requests.clone(),

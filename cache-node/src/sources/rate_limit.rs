@@ -235,6 +235,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reference_page_shows_the_warning_of_a_learned_limit() {
+        let mut limit = LearnedLimit::default();
+        limit.interval = Some(Duration::from_secs(1));
+        let warning = limit_warning(&"registry.corp".parse().unwrap(), limit);
+        testkit::reference::assert_sample("docs/guides/freshness.md", &warning);
+    }
+
+    #[test]
     fn background_requests_leave_a_reserve_of_the_rate_limit() {
         let now = Instant::now();
         for (status, name, value, expected) in [

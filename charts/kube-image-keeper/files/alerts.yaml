@@ -234,3 +234,11 @@
       annotations:
         summary: A certificate is about to expire
         description: "The certificate in Secret {{ $labels.secret }} expires in {{ $value | humanizeDuration }}, and should have been renewed long ago. The controllers' log says why the renewal failed. Once it has expired, kuik's components cannot connect to each other."
+    - alert: KubeImageKeeperSharedPortCertificate
+      expr: max by (namespace) (kube_image_keeper_node_share_certificate_problem) == 1
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: The certificate of the shared port needs attention
+        description: "The certificate with which the cache serves CI and other clusters is missing, expires soon or has expired, or its replacement was refused. kubectl kuik status says which. Without a valid certificate, these clients fail or bypass the cache."

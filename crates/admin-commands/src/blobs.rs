@@ -29,7 +29,7 @@ impl<Target: Args> CheckStore<Target> {
     }
 }
 
-/// Move the blobs of a running cluster to its object store, or back to the disks of its nodes
+/// Move the cached layers (blobs) to the object store, or back to the disks of the cache nodes
 #[derive(Debug, Args)]
 pub struct MoveBlobs<Target: Args> {
     /// Where blobs should be: store (the object store, with the disks as a cache), nodes, or both

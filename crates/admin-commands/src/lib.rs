@@ -8,39 +8,45 @@
 //! The two binaries may be of different releases. A command line therefore uses the oldest name of its command, and has
 //! no flag that is at its default.
 //!
-//! To add a command, add a variant to [`AdminCommand`], and run it in `cache-node/src/admin.rs`. `kuik` needs no
-//! change.
+//! To add a command, add a variant to [`AdminCommand`], and run it in `cache-node/src/admin.rs`. Both binaries need
+//! an example for its help, and `kuik` also a group.
 
 mod blobs;
+mod examples;
 mod image_argument;
 
 use clap::{Args, Subcommand};
 use oci::ImageReference;
 
 pub use blobs::{CheckStore, MoveBlobs, StoreUrlParser, TakeOverStore};
+pub use examples::with_examples;
 pub use image_argument::{ImageArgument, parse_name};
 
 /// A command that has the same name and the same arguments in both binaries.
 #[derive(Debug, Subcommand)]
 pub enum AdminCommand<Target: Args> {
     /// Fetch images and keep them, whether or not they are used
+    ///
+    /// A pinned image never expires, and is never evicted from a full cache. The download runs in the background.
     Pin(Images<Target>),
-    /// Unpin images, so that they can expire
+    /// Unpin images, so that they can expire when they are not used
     Unpin(Images<Target>),
-    /// Remove images; they are deleted after a grace period without a pull, or immediately with `gc`
+    /// Remove images from the cache
     ///
-    /// The grace period is `storage.unused_grace_seconds`, an hour by default. `kuik remove` exits with 3 if an image stays.
+    /// A removed image is deleted after a grace period of an hour (`storage.unused_grace_seconds`), unless it is pulled
+    /// before then. `gc` deletes it immediately. Images that are pinned, frozen or in use stay.
     Remove(Images<Target>),
-    /// Reclaim the space of removed images and of failed loads immediately
+    /// Reclaim the disk space of removed images and failed loads immediately
     Gc(Target),
-    /// Show why the cluster has no quorum, and recover it without the lost disks
+    /// Recover the cache after it has lost most of its disks
     ///
-    /// Prints the state of each node. Changes nothing without --apply, and nothing if the cluster has a leader.
+    /// Prints the state of each cache node, and why the cache nodes have no quorum. Changes nothing without --apply, and
+    /// nothing while the cache nodes have a leader.
     Recover(Recover<Target>),
-    /// Finalize an upgrade: end its rollback window, and use the features of the new version immediately
+    /// Finish an upgrade now, and give up the rollback to the old version
     ///
-    /// The cluster does so automatically 15 minutes after its last node was upgraded. The previous version then no
-    /// longer starts on this data.
+    /// After an upgrade that changes the data format, the previous version can still start on the data for 15 minutes.
+    /// This is the rollback window, which kuik status shows. The cache uses the new version's features only after it.
     #[command(alias = "settle")]
     FinalizeUpgrade(Target),
 }
@@ -95,8 +101,8 @@ pub struct Recover<Target: Args> {
     /// Recover the cluster now, from the best remaining node
     #[arg(long, requires = "lost")]
     pub apply: bool,
-    /// The nodes whose disks are permanently lost, such as 1,2: exactly the nodes that this command names without
-    /// --apply
+    /// The numbers of the cache nodes whose disks are lost for good, such as 1,2; run the command without --apply to
+    /// see them
     #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "apply")]
     pub lost: Vec<String>,
     /// Selects the cluster.

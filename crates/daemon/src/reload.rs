@@ -53,6 +53,8 @@ pub struct Reloader<S: Source> {
     /// The content or the error of the last read.
     last_read: Mutex<Option<Result<S::Content, String>>>,
     value: watch::Sender<Option<Arc<S::Value>>>,
+    /// Why the files, as they are now, are not in use.
+    refusal: watch::Sender<Option<String>>,
 }
 
 impl<S: Source> Reloader<S> {
@@ -62,12 +64,18 @@ impl<S: Source> Reloader<S> {
             source,
             last_read: Mutex::default(),
             value: watch::Sender::default(),
+            refusal: watch::Sender::default(),
         })
     }
 
     /// Returns a receiver of the value in use.
     pub fn current(&self) -> Current<S::Value> {
         self.value.subscribe()
+    }
+
+    /// Returns why the last periodic check has refused the files; `None` if their content is in use.
+    pub fn refusal(&self) -> Option<String> {
+        self.refusal.borrow().clone()
     }
 
     /// Reads the files (blocking), and returns true if a new value is in use.
@@ -104,7 +112,12 @@ impl<S: Source> Reloader<S> {
 
     fn check(&self, gate: Option<&Gate>) {
         let had_value = self.value.borrow().is_some();
-        match self.reload() {
+        let result = self.reload();
+        if !matches!(result, Ok(false)) {
+            self.refusal
+                .send_replace(result.as_ref().err().map(|error| one_line(error)));
+        }
+        match result {
             Ok(false) => {}
             Ok(true) if had_value => tracing::info!("{} reloaded", S::NAME),
             Ok(true) => {

@@ -19,7 +19,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
 use crate::task::TaskSet;
-pub use help::HELP;
+pub use help::{HELP, help_texts};
 
 /// The environment variable for the log filter: levels per target, `info` by default.
 pub const LOG_ENV: &str = "KUIK_LOG";
@@ -146,7 +146,7 @@ impl Metrics {
             .set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), &BYTES_BUCKETS)?
             .install_recorder()?;
         // Counters, gauges and histograms share these help texts. Only metrics that this process records are exported.
-        for (name, text) in HELP {
+        for (name, text) in help_texts() {
             metrics::describe_gauge!(name, text);
         }
         let metrics = Self { handle };

@@ -65,6 +65,11 @@ impl RollbackWindow {
         supported.filter(|_| self.elapsed >= LENGTH)
     }
 
+    /// Returns the time until the window ends; `None` if it is not open.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.level.map(|_| LENGTH.saturating_sub(self.elapsed))
+    }
+
     async fn begin(&mut self, level: Option<FeatureLevel>) {
         if let Some(level) = level {
             let minutes = LENGTH.as_secs() / 60;

@@ -49,6 +49,7 @@ pub(in crate::node) struct Base {
     pub(in crate::node) state: StateMachine,
     pub(super) restart_order: Arc<RestartOrder>,
     pub(super) gc_requests: GcRequests,
+    pub(super) rollback_time_left: feature_level::RollbackTimeLeft,
     pub(super) workers: Workers,
     pub(super) tasks: TaskSet,
 }
@@ -80,7 +81,7 @@ impl Base {
             configured: config.peers.clone(),
             peers: peers.clone(),
         });
-        feature_level::start(metadata.clone(), config.data_dir.clone(), workers);
+        let rollback_time_left = feature_level::start(metadata.clone(), config.data_dir.clone(), workers);
         let keys = Arc::new(KeyRing::start(config.access.keys_dir.clone(), &tasks));
         access::start_key_rotation(metadata.clone(), Arc::clone(&keys), workers);
         let proposals = Proposals::start(metadata.clone(), &tasks);
@@ -122,6 +123,7 @@ impl Base {
             proposals,
             hosts,
             gc_requests: GcRequests::default(),
+            rollback_time_left,
             workers: workers.clone(),
             tasks,
         })

@@ -1,6 +1,23 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
-/// Metrics of all components, in the order of their names, each with its help text.
+/// Returns the metrics of all components, each with its help text.
+pub fn help_texts() -> impl Iterator<Item = (&'static str, &'static str)> {
+    HELP.into_iter().chain(MORE_HELP.iter().copied())
+}
+
+/// New metrics belong here, because the length of [`HELP`] is part of its released type.
+const MORE_HELP: &[(&str, &str)] = &[
+    (
+        "kube_image_keeper_node_share_certificate_not_after_timestamp",
+        "Expiry of the certificate that the shared port uses, in seconds since 1970",
+    ),
+    (
+        "kube_image_keeper_node_share_certificate_problem",
+        "1 if the certificate of the shared port is missing, expires soon or has expired, or if its replacement was refused",
+    ),
+];
+
+/// The metrics of version 0.3.0, in the order of their names, each with its help text. [`help_texts`] has all metrics.
 pub const HELP: [(&str, &str); 110] = [
     (
         "kube_image_keeper_controller_actions_failed_total",

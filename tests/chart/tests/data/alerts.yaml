@@ -499,6 +499,24 @@ tests:
       - alertname: KubeImageKeeperCertificateEnds
         eval_time: 80m
         exp_alerts: []
+  - name: a certificate of the shared port that was not renewed
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_share_certificate_problem{namespace="kuik",pod="registry-0"}'
+        values: 1x30
+    alert_rule_test:
+      - alertname: KubeImageKeeperSharedPortCertificate
+        eval_time: 20m
+        exp_alerts: [{exp_labels: {severity: warning, namespace: kuik}}]
+  - name: a certificate of the shared port that was replaced before its key
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_share_certificate_problem{namespace="kuik",pod="registry-0"}'
+        values: 0x17 1x1 0x10
+    alert_rule_test:
+      - alertname: KubeImageKeeperSharedPortCertificate
+        eval_time: 20m
+        exp_alerts: []
   - name: emptyDirs that nobody chose
     interval: 1m
     input_series:

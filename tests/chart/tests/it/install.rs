@@ -80,3 +80,24 @@ fn values_of_each_platform_combine_with_those_for_production_and_large_images() 
         assert!(!text.contains("do-not-disrupt"), "{platform}");
     }
 }
+
+#[test]
+#[ignore = "needs Helm"]
+fn values_of_the_production_guide_turn_on_what_its_checklist_names() {
+    let guide = std::fs::read_to_string(super::files::workspace_root().join("docs/start/production.md")).unwrap();
+    let (_, rest) = guide.split_once("```yaml\n").unwrap();
+    let values = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&values, rest.split_once("```").unwrap().0).unwrap();
+    let chart = chart().file("values-production.yaml");
+    let text = chart.file(values.path().to_str().unwrap()).text().unwrap();
+    for expected in [
+        "storage: 100Gi",
+        "kind: CronJob",
+        "kind: PrometheusRule",
+        "kind: ServiceMonitor",
+        "nodePort: 30439",
+        "requiredDuringSchedulingIgnoredDuringExecution",
+    ] {
+        assert!(text.contains(expected), "{expected}");
+    }
+}

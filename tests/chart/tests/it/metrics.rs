@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use daemon::telemetry::HELP;
+use daemon::telemetry::help_texts;
 
 use super::files::{read, workspace_root};
 
@@ -22,7 +22,7 @@ fn names_in(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn alerts_and_dashboard_use_existing_metrics() {
-    let metrics = BTreeSet::from(HELP.map(|(name, _)| name));
+    let metrics = BTreeSet::from_iter(help_texts().map(|(name, _)| name));
     let used = names_in(&(read("files/alerts.yaml") + &read("files/dashboards/kube-image-keeper.json")));
     assert!(used.len() > 10, "{used:?}");
     let known = |name: &&String| {

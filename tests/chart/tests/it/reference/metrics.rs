@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use daemon::telemetry::HELP;
+use daemon::telemetry::help_texts;
 use testkit::reference::assert_current;
 
 use super::{sources, table};
@@ -69,7 +69,7 @@ fn label(argument: &str, name: &str) -> String {
 
 #[test]
 fn reference_pages_are_current() {
-    let mut help = BTreeMap::from(HELP);
+    let mut help = BTreeMap::from_iter(help_texts());
     for (page, packages) in PAGES {
         let rows = registered(packages).into_iter().map(|(name, Metric { kind, labels })| {
             let text = help.remove(name.as_str());
