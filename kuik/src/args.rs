@@ -68,9 +68,11 @@ pub(crate) struct QueryArguments {
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// Human-readable tables
+    /// Text that fits the terminal, or 80 columns
     #[default]
     Text,
+    /// Text with all columns, and without line breaks in rows
+    Wide,
     /// JSON for scripts
     Json,
 }

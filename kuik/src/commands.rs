@@ -1,7 +1,8 @@
 //! The subcommands of `kuik`. Each command or family has a module with its arguments.
 //!
 //! To add a command that runs on this machine, add a module, a variant of [`Command`], and a line in [`Command::run`].
-//! A command that a cache node must run belongs in [`admin_commands`] instead. Every command needs a group in [`help`].
+//! A command that a cache node must run belongs in [`admin_commands`] instead. Every command needs a group and
+//! an example in [`help`].
 
 mod backup;
 mod blobs;
@@ -18,8 +19,10 @@ mod pin_and_remove;
 mod prefetch;
 mod preflight;
 mod recover;
+mod remove;
 mod rescue;
 mod save;
+mod shared;
 mod status;
 mod tag_rule;
 mod tags;
@@ -32,11 +35,11 @@ use clap::{CommandFactory, Parser, Subcommand};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 
-use crate::args::ClusterArguments;
 use crate::local::demo;
 use crate::output::console;
 use crate::target::{node_command, query, remote_nodes};
 use pin_and_remove::Change;
+use shared::SharedCommand;
 
 /// A container image cache that keeps serving images when registries, nodes or disks fail.
 #[derive(Debug, Parser)]
@@ -48,79 +51,112 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a cluster of cache nodes and a proxy on this machine
+    /// Run a complete cache on this machine, without Kubernetes
+    ///
+    /// Starts cache nodes, which store the images, and a proxy, through which clients pull. Ctrl-C stops them, and the
+    /// cached images stay for the next start.
     Up(up::args::UpArguments),
-    /// Show the nodes, the leader, missing replicas and current downloads of a running cluster
+    /// Show whether the cache is healthy, and whether its images would survive a registry outage
+    ///
+    /// The first three lines sum up the cache nodes, the images and the source registries. Details follow.
     #[command(mut_arg("admin", remote_nodes::allow))]
     Status(status::StatusArguments),
-    /// List the cached images of a running cluster
+    /// List the cached images
     #[command(mut_arg("admin", remote_nodes::allow))]
     Images(images::ImagesArguments),
-    /// Watch a running cluster in the terminal: what is at risk, the hit rate, images, nodes and source registries
+    /// Watch the cache in the terminal: images at risk, the hit rate, cache nodes and source registries
     #[command(mut_arg("admin", remote_nodes::allow))]
     Top(top::TopArguments),
-    /// Serve the web page of a running cluster on this machine
+    /// Serve the cache's web page on this machine
     #[command(mut_arg("admin", remote_nodes::allow))]
     Page(page::PageArguments),
-    /// Show whether an image is cached, on which nodes, where each blob came from, and why
+    /// Show whether an image is cached, and if not, why not
+    ///
+    /// Also shows which cache nodes have each of its layers, and where they got it from.
     #[command(mut_arg("admin", remote_nodes::allow))]
     Explain(explain::ExplainArguments),
-    /// Fetch images now, and wait until they are cached; they then stay like any image that was pulled
+    /// Fetch images into the cache now, and wait until they are cached
+    ///
+    /// The images then expire like any image that was pulled. To keep them for good, use pin.
     Warm(warm::WarmArguments),
-    /// Write images to an OCI archive: from their registries, from the cache, or from the registry of v1
+    /// Write images to an archive file, from their registries or from the cache
     ///
-    /// Keeps their digests, and takes their signatures along. Needs no cluster without --cached. A repeated command fetches
-    /// only what is missing. If an image fails, it writes the other images and exits with 1.
+    /// The archive is an OCI layout. It keeps the digests of the images, and includes their signatures. Only --cached
+    /// needs a running cache. If you repeat the command, it fetches only what the archive lacks. If an image fails, the
+    /// command writes the other images and exits with 1.
     Save(save::SaveArguments),
-    /// Add the images of an archive to the cache, and pin them
+    /// Add the images of an archive file to the cache, and pin them
     ///
-    /// Reads what kuik save, docker save, podman save, ctr images export and skopeo write. A repeated command sends only
-    /// what is missing. If an image fails, it loads the other images and exits with 1. Keep the archive.
+    /// Reads what kuik save, docker save, podman save, ctr images export and skopeo write. If you repeat the command, it
+    /// sends only what the cache lacks. If an image fails, the command loads the other images and exits with 1. Keep the
+    /// archive, because a backup of the cache has no layers.
     Load(load::LoadArguments),
-    /// Bring back images that only Kubernetes nodes still have
+    /// Copy images into the cache from Kubernetes nodes that still have them
     ///
-    /// Without an image, lists the images that pods run, and that the cache lacks and cannot fetch. Reads containerd's
-    /// content store through a short pod, writes an archive, and asks before it loads that.
+    /// Use it when both the registry and the cache have lost an image. Without arguments, it lists such images. With an
+    /// image, it starts a short-lived pod that reads the image from containerd, writes an archive, and asks before it
+    /// loads the archive.
     Rescue(rescue::RescueArguments),
     /// Pull images onto Kubernetes nodes before pods need them
     ///
-    /// Creates a Prefetch, which also serves nodes that join later. Needs the chart's value prefetch.enabled.
+    /// Creates a Prefetch object, so that nodes that join later get the images too. Needs the chart's value
+    /// prefetch.enabled.
     Prefetch(prefetch::PrefetchArguments),
     /// Check on each Kubernetes node that the container runtime uses kuik as its mirror
     ///
-    /// Creates a short pod on each node. Needs the chart's mode both or mirror. Exits with 3 if a node fails.
+    /// Creates a short-lived pod on each node. The chart's value mode must be "mirror" or "both". Exits with 3 if a node
+    /// fails the check.
     Preflight(preflight::PreflightArguments),
     /// Ask the source registries whether they still provide the images in use
     ///
-    /// Sends one HEAD request per image, fetches nothing, and moves no tag. Exits with 3 if an image is gone or access
+    /// The check downloads no layer, and moves no tag. Exits with 3 if an image is gone or access
     /// to it is denied, and otherwise with 4 if a registry did not answer.
     Check(check::CheckArguments),
-    /// Run a fire drill: lose cache nodes while probes pull from the cache alone, and write a report
+    /// Run a fire drill: kill cache nodes, check that pulls still work, and write a report
     ///
-    /// Prints its plan, and asks before it begins. Exits with 3 if the drill fails, or if the cache is not redundant.
+    /// During the drill, test clients (probes) pull cached images without falling back to the registry. The command
+    /// prints its plan, and asks before it begins. Exits with 3 if the drill fails, or if the cache cannot lose a node.
     Chaos(chaos::ChaosArguments),
-    /// List the images that a tag has served
+    /// List the images that a tag has pointed to, the newest first
     #[command(mut_arg("admin", remote_nodes::allow))]
     History(tags::HistoryArguments),
-    /// Keep a tag at one image, whatever its source registry has; running pods are not restarted
+    /// Keep a tag at one image, even if the tag moves at its registry
+    ///
+    /// Running pods are not restarted. The freeze lasts until you run unfreeze.
     Freeze(tags::FreezeArguments),
-    /// Freeze a tag at the image that it served before
+    /// Return a tag to the image that it pointed to before, and freeze it there
+    ///
+    /// Use it after a bad push. Running pods are not restarted. The freeze lasts until you run unfreeze.
     Rollback(tags::TagArguments),
     /// Let a frozen tag follow its source registry again
     Unfreeze(tags::TagArguments),
-    /// List the rules for the tags of a repository, or give tags a cool-down or a freshness policy
+    /// Delay new images of a tag, or set how often the tag is checked
+    ///
+    /// Without a flag, lists the rules for the tags of the repository.
     TagRule(tag_rule::TagRuleArguments),
+    /// Remove images from the cache, by name or by pattern
+    ///
+    /// A removed image is deleted after a grace period of an hour (storage.unused_grace_seconds), unless it is pulled
+    /// before then. gc deletes it immediately. Images that are in use, pinned or frozen stay; if you have named such an
+    /// image, the command exits with 3.
+    ///
+    /// With a pattern or --all, the command lists what would go and asks first. It removes only the matching images
+    /// that their registries still provide, so that nothing is lost by accident.
+    Remove(remove::RemoveArguments),
     #[command(flatten)]
-    Admin(AdminCommand<ClusterArguments>),
-    /// Check an object store, or move the blobs to or from it
+    Shared(SharedCommand),
+    /// Check an object store such as S3, or move the cached layers to or from it
     #[command(subcommand)]
     Blobs(blobs::BlobsCommand),
-    /// Back up the metadata of a running cluster: manifests, tags, pins, grants and encrypted credentials
-    Backup(backup::BackupArguments),
-    /// Add the images of a backup to a running cluster
+    /// Back up the cache's metadata to a file
     ///
-    /// After an upgrade from the early 0.2.0 or from 0.1.0, this ends the rollback window. A forced restore ends that of
-    /// any upgrade.
+    /// The backup has manifests, tags, pins, the namespaces' rights to private images, and encrypted credentials. It has
+    /// no layers: to keep whole images, use save.
+    Backup(backup::BackupArguments),
+    /// Add the images of a backup to a running cache
+    ///
+    /// The cache fetches their layers again if it lacks them. Just after an upgrade, a restore may end the time in which
+    /// you can return to the previous version. With --force, it always does.
     Restore(Restore<backup::BackupArguments>),
     /// Print a completion script for a shell
     Completions(completions::CompletionsArguments),
@@ -164,12 +200,14 @@ impl Command {
             Self::Rollback(arguments) => tags::rollback(arguments).await,
             Self::Unfreeze(arguments) => tags::unfreeze(arguments).await,
             Self::TagRule(arguments) => tag_rule::run(arguments).await,
-            Self::Admin(AdminCommand::Pin(images)) => pin_and_remove::run(Change::Pin, images).await,
-            Self::Admin(AdminCommand::Unpin(images)) => pin_and_remove::run(Change::Unpin, images).await,
-            Self::Admin(AdminCommand::Remove(images)) => pin_and_remove::run(Change::Remove, images).await,
-            Self::Admin(AdminCommand::Recover(arguments)) => recover::run(arguments).await,
-            // `gc` and `finalize-upgrade` need no preparation on this machine.
-            Self::Admin(command) => node_command::run_on_any_node(command.target(), &command.command_line()).await,
+            Self::Remove(arguments) => remove::run(arguments).await,
+            Self::Shared(SharedCommand(command)) => match command {
+                AdminCommand::Pin(images) => pin_and_remove::run(Change::Pin, images).await,
+                AdminCommand::Unpin(images) => pin_and_remove::run(Change::Unpin, images).await,
+                AdminCommand::Recover(arguments) => recover::run(arguments).await,
+                // `gc` and `finalize-upgrade` need no preparation on this machine.
+                command => node_command::run_on_any_node(command.target(), &command.command_line()).await,
+            },
             Self::Blobs(command) => blobs::run(command).await,
             Self::Backup(arguments) => backup::backup(arguments).await,
             Self::Restore(arguments) => backup::restore(arguments).await,
@@ -177,7 +215,7 @@ impl Command {
             Self::Version => console::print(&Arguments::command().render_version())
                 .map(|()| query::done())
                 .map_err(Failure::failed),
-            Self::Man(arguments) => completions::write_man_pages(&arguments, Arguments::command()),
+            Self::Man(arguments) => completions::write_man_pages(&arguments, help::with_examples(Arguments::command())),
             Self::DemoSource(arguments) => demo::serve(arguments.listen, arguments.exit_with_stdin).await,
         }
     }
@@ -220,7 +258,7 @@ mod tests {
         assert!(error_of(&["explain", "No Image"]).contains("<IMAGE>"));
         assert!(error_of(&["explain", "NGINX"]).contains("lower-case"));
         assert!(error_of(&["save", "-o=a.tar", "--only=pinned", "--from=http://a.test"]).contains("required"));
-        assert!(error_of(&["status", "--output", "yaml"]).contains("possible values: text, json"));
+        assert!(error_of(&["status", "--output", "yaml"]).contains("possible values: text, wide, json"));
     }
 
     #[test]
@@ -243,7 +281,7 @@ mod tests {
     #[test]
     fn reference_page_is_current() {
         let common = ["data", "namespace", "context", "kubeconfig", "as", "as-group"];
-        let text = testkit::reference::commands(Arguments::command(), &common);
+        let text = testkit::reference::commands(help::with_examples(Arguments::command()), &common);
         testkit::reference::assert_current("docs/reference/cli.md", &text);
     }
 
@@ -253,14 +291,19 @@ mod tests {
             let arguments = Arguments::try_parse_from(["kuik", name]).unwrap();
             assert!(matches!(
                 arguments.command,
-                Command::Admin(AdminCommand::FinalizeUpgrade(_))
+                Command::Shared(SharedCommand(AdminCommand::FinalizeUpgrade(_)))
             ));
         }
     }
 
     #[test]
+    fn every_command_has_an_example_that_it_accepts() {
+        testkit::reference::assert_examples_parse(&help::with_examples(Arguments::command()));
+    }
+
+    #[test]
     fn help_lists_every_command_once() {
-        let text = help::grouped(Arguments::command()).render_help().to_string();
+        let text = help::complete(Arguments::command()).render_help().to_string();
         for command in Arguments::command().get_subcommands() {
             let n_lines = text.matches(&format!("\n  {} ", command.get_name())).count();
             assert_eq!(n_lines, usize::from(!command.is_hide_set()), "{command}: {text}");

@@ -20,12 +20,15 @@ use commands::Arguments;
 /// Parses the arguments of the process. If they are wrong, it prints the usage under the name that the binary was
 /// called by, and exits.
 fn arguments() -> Arguments {
-    let mut command = commands::help::grouped(Arguments::command());
+    let mut command = Arguments::command();
     if args::is_kubectl_plugin() {
         command = command.bin_name("kubectl kuik");
         output::hints::enable(&command);
     }
-    let parsed = Arguments::from_arg_matches(&command.get_matches_mut());
+    let mut command = commands::help::complete(command);
+    let matches = command.try_get_matches_from_mut(std::env::args_os());
+    let matches = matches.unwrap_or_else(|error| commands::help::with_hint(error, &command).exit());
+    let parsed = Arguments::from_arg_matches(&matches);
     parsed.unwrap_or_else(|error| error.format(&mut command).exit())
 }
 

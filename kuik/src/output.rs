@@ -2,4 +2,5 @@
 
 pub(crate) mod console;
 pub(crate) mod hints;
+pub(crate) mod screen;
 pub(crate) mod transfer;

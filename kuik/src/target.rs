@@ -1,6 +1,7 @@
 //! Reaches the cluster that a command is about: the local one of `kuik up`, or one on Kubernetes through `kubectl`.
 
 pub(crate) mod cached_images;
+pub(crate) mod components;
 mod forwarded_nodes;
 pub(crate) mod installation;
 pub(crate) mod kubectl;

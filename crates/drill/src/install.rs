@@ -95,7 +95,7 @@ impl Install {
         let remedy = if weakness.starts_with(STORE_FAILS) {
             "repair the object store (docs/runbooks/object-store.md), and repeat the drill"
         } else {
-            "repeat the drill when kuik status says that the cache can lose a node"
+            "repeat the drill when kuik status says that a cache node may fail"
         };
         Some(Finding::failure(format!("the cache is not redundant now: {weakness}")).remedy(remedy))
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use reports::text::{Table, fold};
+use reports::text::Table;
 use serde::Serialize;
 
 use crate::finding::Finding;
@@ -44,17 +44,19 @@ impl Preview {
 
 impl fmt::Display for Preview {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::new(["FAULT", "WHAT HAPPENS"]);
+        let mut table = Table::folded(["FAULT", "WHAT HAPPENS"]);
         for fault in &self.faults {
             table.row([fault.name.to_owned(), fault.effect.to_owned()]);
         }
         for skipped in &self.skipped {
             table.row([skipped.name.to_owned(), format!("REFUSED: {}", skipped.reason)]);
         }
-        writeln!(f, "{}\n{}\n{table}", self.title, fold(&self.subject.join("\n")))?;
+        writeln!(f, "{}\n{}\n", self.title, self.subject.join("\n"))?;
+        table.fmt(f)?;
         writeln!(
             f,
-            "A lost cache node is killed, and restarts. Each fault begins when the cache is whole again."
+            "\nTo lose a cache node, the drill kills its process, which then restarts. The next fault begins only when the \
+             cache has recovered."
         )?;
         self.findings.iter().try_for_each(|finding| write!(f, "{finding}"))
     }

@@ -7,7 +7,7 @@ use proto::reason::Reason;
 use proto::report::{SourceCheck, Verdict};
 use serde::Serialize;
 
-use crate::text::{SAVE_ONLY_COPIES, Table, count, fold, short_digest};
+use crate::text::{SAVE_ONLY_COPIES, Table, count, short_digest};
 
 /// The results of all checks. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -84,7 +84,7 @@ impl fmt::Display for Checks {
         if self.images.is_empty() {
             return writeln!(f, "no image is in use");
         }
-        let mut table = Table::new(["IMAGE", "SOURCE", "NOTE"]);
+        let mut table = Table::folded(["IMAGE", "SOURCE", "NOTE"]);
         for check in &self.images {
             let copy = if check.cached {
                 "the cache has the only copy".to_owned()
@@ -103,10 +103,11 @@ impl fmt::Display for Checks {
             table.row([check.image.clone(), source.to_owned(), note]);
         }
         if self.worst() != Verdict::Available {
-            writeln!(f, "{table}")?;
+            table.fmt(f)?;
+            writeln!(f)?;
         }
         let mut notes = String::new();
         self.write_notes(&mut notes)?;
-        f.write_str(&fold(&notes))
+        f.write_str(&notes)
     }
 }

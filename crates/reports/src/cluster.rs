@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use proto::report::ExtendedNodeStatus;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -134,12 +135,27 @@ impl Cluster {
     /// # Errors
     /// If no node responds.
     pub async fn status(&self) -> Result<ClusterStatus, ReportError> {
-        let (answers, proxies) = tokio::join!(self.ask("/status"), self.nodes.proxies());
-        let mut status = status::merge(answers?);
+        Ok(self.extended_status().await?.0)
+    }
+
+    /// Returns the status, and the time that is left of an open rollback window.
+    pub(crate) async fn extended_status(&self) -> Result<(ClusterStatus, Option<Duration>), ReportError> {
+        let (answers, proxies) = tokio::join!(self.ask::<ExtendedNodeStatus>("/status"), self.nodes.proxies());
+        let answers = answers?;
+        // Each node counts for itself, and any node may become the leader, which ends the window.
+        let windows = answers
+            .iter()
+            .filter_map(|answer| answer.result.as_ref().ok()?.rollback_window_left_ms);
+        let rollback_time_left = windows.min().map(Duration::from_millis);
+        let released = answers.into_iter().map(|Answer { node, result }| Answer {
+            node,
+            result: result.map(|extended| extended.status),
+        });
+        let mut status = status::merge(released.collect());
         status.proxies = proxies;
         status.environment = self.environment();
         self.nodes.complete(&mut status).await;
-        Ok(status)
+        Ok((status, rollback_time_left))
     }
 
     /// Lists the CachedImages, which describe pods and private images. `None` on one machine, whose nodes do report

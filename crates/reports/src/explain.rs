@@ -99,6 +99,9 @@ pub struct Explanation {
     /// Whether the nodes know why the image is missing.
     #[serde(skip)]
     has_reason: bool,
+    /// The cached tags of the repository, if this image is unknown.
+    #[serde(skip)]
+    cached_tags: Vec<String>,
 }
 
 /// A manifest or index, and where it is cached.
@@ -152,8 +155,8 @@ pub async fn explain(
     platform: &PlatformFilter,
 ) -> Result<Explanation, ReportError> {
     let mut explained = explain_known(cluster, objects, &image, platform).await?;
-    if explained.may_be_misspelt() {
-        let catalog = images::list(cluster, None, SEARCHED_MAX).await?;
+    if !explained.is_known() {
+        let catalog = images::list(cluster, objects, SEARCHED_MAX).await?;
         let is_cached_meanwhile = catalog.known().any(|known| known.name() == with_tag(&image));
         if is_cached_meanwhile {
             return explain_replicas(cluster, &image, platform).await;
@@ -259,14 +262,20 @@ impl Explanation {
         !self.is_known() && !self.has_reason
     }
 
-    /// Adds the images with similar names, if this one may be misspelt.
+    /// Adds the cached tags of the repository if this image is unknown, and the images with similar names if it may be
+    /// misspelt.
     pub(crate) fn suggest(&mut self, image: &ImageReference, catalog: &Catalog) {
-        let tagged = || catalog.known().filter(|known| !known.tag.is_empty()).take(SEARCHED_MAX);
-        // A new tag of a known repository is no typo, unless the registry reports that the tag does not exist.
+        let tagged = || catalog.known().filter(|known| !known.tag.is_empty());
         let repository = image.repository.to_string();
-        let is_new_tag = || self.missing_at_ms.is_none() && tagged().any(|known| known.repository == repository);
+        let of_repository = || tagged().filter(|known| known.repository == repository);
+        if !self.is_known() {
+            let cached = of_repository().filter(|known| known.complete && known.subject.is_none());
+            self.cached_tags = cached.map(|known| known.tag.clone()).collect();
+        }
+        // A new tag of a known repository is no typo, unless the registry reports that the tag does not exist.
+        let is_new_tag = || self.missing_at_ms.is_none() && of_repository().next().is_some();
         if self.may_be_misspelt() && !is_new_tag() {
-            self.did_you_mean = near::near(image, tagged());
+            self.did_you_mean = near::near(image, tagged().take(SEARCHED_MAX));
         }
     }
 

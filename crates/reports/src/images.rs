@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::report::{Image, ImagesReport};
+use tokio::time::{Instant, timeout_at};
 
 use crate::answer::{Answer, is_latest_epoch};
 use crate::cached_images::CachedImages;
@@ -111,6 +112,11 @@ impl Listing {
             listing.damaged.extend(report.damaged);
         }
         listing
+    }
+
+    /// Reads pages until the list is complete, a page fails, or it is `deadline`.
+    pub(crate) async fn read_until(&mut self, cluster: &Cluster, deadline: Instant) {
+        while self.has_more() && matches!(timeout_at(deadline, self.read_page(cluster)).await, Ok(Ok(()))) {}
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -182,13 +182,13 @@ impl Facts<'_> {
         Some(match self.error {
             Some(error) if !self.is_complete => Cause::NotCached.because(error),
             _ if !self.is_known => Cause::NotCached.because("it is not cached"),
-            _ if self.is_lost => Cause::NotCached.because("no node that responds has all its blobs"),
+            _ if self.is_lost => Cause::NotCached.because("some of its blobs are on no reachable cache node"),
             _ if !self.is_complete => Cause::NotCached.because("it is not completely cached yet"),
             _ if self.is_outdated => {
                 Cause::OlderImage.because("the tag has moved, and the new image is not completely cached yet")
             }
             _ if self.replicas == Some(1) && self.replicas_wanted > Some(1) => {
-                Cause::OneReplica.because("only one node that responds has some of its blobs")
+                Cause::OneReplica.because("some of its blobs are on only one reachable cache node")
             }
             _ => return None,
         })

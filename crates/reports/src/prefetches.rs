@@ -137,11 +137,11 @@ impl fmt::Display for Prefetch {
         if self.images.is_empty() {
             return Ok(());
         }
-        let mut table = Table::new(["IMAGE", "NODES"]);
+        let mut table = Table::folded(["IMAGE", "NODES"]);
         for image in &self.images {
             table.row([image.image.clone(), format!("{}/{}", image.nodes, self.nodes)]);
         }
-        write!(out, "{table}")?;
+        table.fmt(out)?;
         for image in &self.images {
             image
                 .reasons()

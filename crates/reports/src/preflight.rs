@@ -8,7 +8,7 @@ use proto::mirror::{MirrorReport, SKIPPED_ON_PURPOSE, SkippedHost};
 use serde::{Deserialize, Serialize};
 
 use crate::cached_images::CachedImage;
-use crate::text::{Table, count, fold};
+use crate::text::{Table, count};
 
 /// Number of nodes that a note names.
 const NODES_NAMED_MAX: usize = 3;
@@ -220,7 +220,7 @@ impl Preflight {
 
 impl fmt::Display for Preflight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::new(["NODE", "RUNTIME", "MIRROR"]);
+        let mut table = Table::folded(["NODE", "RUNTIME", "MIRROR"]);
         for check in &self.nodes {
             table.row([
                 check.node.clone(),
@@ -230,7 +230,8 @@ impl fmt::Display for Preflight {
         }
         let mut notes = String::new();
         self.write_notes(&mut notes)?;
-        write!(f, "{table}\n{}", fold(&notes))
+        table.fmt(f)?;
+        write!(f, "\n{notes}")
     }
 }
 

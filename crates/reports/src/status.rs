@@ -4,8 +4,10 @@
 mod backlog;
 mod jobs;
 mod object_store;
+mod overview;
 mod proxies;
 mod stopping;
+mod summary;
 mod view;
 
 use std::collections::BTreeSet;
@@ -22,6 +24,7 @@ use crate::answer::{Answer, is_latest_epoch};
 use crate::text::Environment;
 pub use backlog::Backlog;
 pub use object_store::text as object_store_text;
+pub use overview::Overview;
 pub use proxies::Proxies;
 pub use stopping::MayStop;
 pub use view::role as role_name;
@@ -129,6 +132,17 @@ impl MemberStatus {
 }
 
 impl ClusterStatus {
+    /// Whether the cache fails at its job: it records no new images, or no pull reaches it.
+    pub fn is_down(&self) -> bool {
+        !self.quorum || self.proxies.as_ref().is_some_and(Proxies::are_down)
+    }
+
+    /// Whether a cache node is not ok, or a proxy is not ready.
+    pub fn is_degraded(&self) -> bool {
+        let are_nodes_ok = self.nodes.iter().all(|node| node.state == MemberState::Ok);
+        !are_nodes_ok || self.proxies.as_ref().and_then(Proxies::caveat).is_some()
+    }
+
     /// Takes into account that cache nodes on the same machine are lost together. `machines` pairs each pod with its
     /// machine.
     pub fn check_machines(&mut self, machines: &[(String, String)], namespace: &str) {
@@ -212,7 +226,16 @@ fn has_quorum(statuses: &[&NodeStatus], leader: Option<u64>, voters: &[u64]) -> 
 /// desired, as without Kubernetes, every image counts. Then the worst case is assumed: all nodes that lack replicas or
 /// do not respond lack the same image.
 fn failure_tolerance(newest: &NodeStatus, statuses: &[&NodeStatus], n_nodes: usize) -> Option<u32> {
-    let reported = newest.failure_tolerance?;
+    // A node notices only after some seconds that another node is down.
+    let is_voter = |status: &&&NodeStatus| status.node_id.is_some_and(|id| newest.voters.contains(&id));
+    let n_spare_voters = statuses
+        .iter()
+        .filter(is_voter)
+        .count()
+        .saturating_sub(newest.voters.len() / 2 + 1);
+    let reported = newest
+        .failure_tolerance?
+        .min(u32::try_from(n_spare_voters).unwrap_or(u32::MAX));
     let Some(replicas) = newest.copies_per_blob.filter(|_| newest.desired_images == 0) else {
         return Some(reported);
     };

@@ -10,7 +10,7 @@ use proto::tag_rules::{Edit, ONLY_FOR_PULLS, OVERDUE, WrittenRule};
 use serde::Serialize;
 
 use crate::error::ReportError;
-use crate::text::{Table, age, fold, now_ms, short_digest, since};
+use crate::text::{Table, age, now_ms, short_digest, since};
 
 /// Why a frozen tag cannot be removed, as the rest of a sentence that begins with its name.
 pub(crate) const STAYS_FROZEN: &str = "stays, since it is frozen: unfreeze it first";
@@ -157,11 +157,7 @@ impl History {
     /// current one is no choice: its source registry has withdrawn it, or somebody has rolled it back.
     pub fn previous(&self) -> Result<&str, ReportError> {
         let (image, versions) = (&self.image, &self.history.versions);
-        let is_current = |version: &TagVersion| Some(&version.digest) == versions.first().map(|first| &first.digest);
-        let previous = versions
-            .iter()
-            .rposition(is_current)
-            .and_then(|first| versions.get(first + 1));
+        let previous = self.previous_position().and_then(|at| versions.get(at));
         let why = match previous {
             // A repeated command must not go back further.
             _ if self.history.frozen => "is already frozen",
@@ -172,6 +168,13 @@ impl History {
         Err(ReportError::new(format!(
             "{image} {why}: to choose another image from kuik history, run kuik freeze {image} --at DIGEST"
         )))
+    }
+
+    /// Returns the position of the version that the tag served before it first served the current image.
+    fn previous_position(&self) -> Option<usize> {
+        let versions = &self.history.versions;
+        let current = &versions.first()?.digest;
+        Some(versions.iter().rposition(|version| version.digest == *current)? + 1)
     }
 
     /// Fails if the end of the freeze would return the tag to its old image for a whole cool-down, since a tag moves only to
@@ -269,25 +272,30 @@ impl History {
 
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::new(["DIGEST", "STATE", "SERVED FROM", "CACHED"]);
+        let mut table = Table::folded(["DIGEST", "STATE", "FIRST SERVED", "CACHED"]);
+        let is_wide = f.alternate();
+        let shown = |digest| if is_wide { digest } else { short_digest(digest) };
+        let target = self.previous().ok().and_then(|_| self.previous_position());
         if let Some(held) = &self.history.held_back {
-            table.row([held.digest.as_str(), "held back", "-", "-"].map(str::to_owned));
+            table.row([shown(&held.digest), "held back", "-", "-"].map(str::to_owned));
         }
         for (at, version) in self.history.versions.iter().enumerate() {
             let state = match at {
                 0 if self.history.frozen => "frozen",
                 0 => "served",
+                _ if Some(at) == target => "replaced; rollback returns here",
                 _ => "replaced",
             };
             let since = version
                 .since_ms
                 .map_or_else(|| "-".to_owned(), |at_ms| format!("{} ago", since(at_ms)));
             let cached = if version.cached { "yes" } else { "no" };
-            table.row([version.digest.clone(), state.to_owned(), since, cached.to_owned()]);
+            table.row([shown(&version.digest), state, &since, cached].map(str::to_owned));
         }
         let mut notes = String::new();
         self.write_notes(&mut notes)?;
-        write!(f, "{table}{}", fold(&notes))
+        table.fmt(f)?;
+        f.write_str(&notes)
     }
 }
 

@@ -1,9 +1,13 @@
 //! Generates the reference pages of the manual, and checks that they are current.
 
+mod session;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Arg, Command};
+
+pub use session::{Step, assert_session, essence};
 
 /// The line of a page after which its generated part begins.
 const MARK: &str = "<!-- The rest of this page is generated from the code by `make docs`. -->\n";
@@ -88,12 +92,37 @@ pub fn commands(mut program: Command, common: &[&str]) -> String {
             .expect("each command has a help text");
         let about = format!("{}.", about.to_string().trim_end_matches('.').replacen("\n\n", ". ", 1));
         sections.push(format!(
-            "## `{name}`\n{about}\n{}",
+            "## `{name}`\n{about}\n\n```sh\n{}\n```\n{}",
+            examples(command).join("\n"),
             table(specific.into_iter().map(row))
         ));
     }
     sections.push(format!("## Common flags\n{}", table(common_rows.into_iter())));
     sections.join("\n")
+}
+
+/// Checks that the help of each subcommand of `program` has an example, and that the subcommand accepts its examples.
+///
+/// # Panics
+/// If not.
+pub fn assert_examples_parse(program: &Command) {
+    for command in leaves(program) {
+        let examples = examples(command);
+        assert!(!examples.is_empty(), "the help of {command} has no example");
+        for example in examples {
+            let words = example.split(' ').take_while(|word| !["<", ">"].contains(word));
+            let parsed = program
+                .clone()
+                .try_get_matches_from(words.map(|word| word.trim_matches('\'')));
+            assert!(parsed.is_ok(), "{example}: {parsed:?}");
+        }
+    }
+}
+
+/// Returns the lines below the heading "Examples:" in the help of a command.
+fn examples(command: &Command) -> Vec<String> {
+    let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    text.lines().skip(1).map(|line| line.trim().to_owned()).collect()
 }
 
 fn leaves(command: &Command) -> Vec<&Command> {
@@ -123,7 +152,7 @@ fn row(argument: &Arg) -> String {
         let values = argument.get_possible_values();
         let values: Vec<&str> = values.iter().map(|value| value.get_name()).collect();
         if !values.is_empty() {
-            meaning = format!("{meaning}: {}", values.join(" or "));
+            meaning = format!("{meaning}: {}", values.join(", "));
         }
         if let Some(default) = argument.get_default_values().first() {
             meaning = format!("{meaning} [default: {}]", default.display());

@@ -16,7 +16,7 @@ mod recorder;
 mod site;
 mod steps;
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -57,10 +57,11 @@ pub(crate) struct ChaosArguments {
     /// Only print the plan and the advice
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Only undo what a drill that was killed has left behind
+    /// Only clean up after an earlier drill that was killed
     #[arg(long, conflicts_with = "dry_run")]
     clean: bool,
-    /// Kill all cache nodes even if real pulls would then fail, or get an image that a rule holds back
+    /// Include the step that kills all cache nodes even if real pulls would then fail, or would bypass a freeze or a
+    /// cool-down
     #[arg(long)]
     force: bool,
     /// HTML file for the report
@@ -144,7 +145,7 @@ async fn on_kubernetes(arguments: &ChaosArguments, shutdown: &Shutdown) -> Resul
             if arguments.yes || arguments.clean {
                 Ok(())
             } else {
-                confirm("Repair?")
+                console::confirm("Repair?")
             }
         };
         let has_repaired = kubernetes::repair_earlier_drill(target, ask).await?;
@@ -234,9 +235,9 @@ impl<'a> Drill<'a> {
         if self.arguments.dry_run {
             return query::print(&preview, self.arguments.query.output);
         }
-        eprintln!("{preview}");
+        eprintln!("{}", crate::output::screen::fitted(&preview));
         if !self.arguments.yes {
-            confirm("Begin the drill?")?;
+            console::confirm("Begin the drill?")?;
         }
         // From now on, Ctrl-C ends the faults and leads to the repair.
         self.shutdown.begin_on_signals().map_err(Failure::failed)?;
@@ -365,17 +366,4 @@ fn unwritable(file: &Path, error: &io::Error) -> Failure {
         "cannot write {} ({error}): choose another file with --report",
         file.display()
     ))
-}
-
-fn confirm(question: &str) -> Result<(), Failure> {
-    if !io::stdin().is_terminal() {
-        return Err(Failure::bad_start(
-            "nobody can confirm the plan, because the input is no terminal: add --yes",
-        ));
-    }
-    if console::ask(question).map_err(Failure::failed)? {
-        Ok(())
-    } else {
-        Err(Failure::failed("the drill was not confirmed, and has changed nothing"))
-    }
 }

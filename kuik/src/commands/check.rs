@@ -13,7 +13,7 @@ use reports::checks::Checks;
 use reports::images::{self, IMAGES_MAX};
 use reports::{ReportError, proxy_name};
 
-use crate::args::QueryArguments;
+use crate::args::{ClusterArguments, QueryArguments};
 use crate::output::console::Console;
 use crate::target::node_command;
 use crate::target::query::{self, RunningCluster};
@@ -21,8 +21,6 @@ use crate::target::query::{self, RunningCluster};
 /// Exit codes; 1 and 2 mean the same as for all commands.
 const EXIT_NOT_PROVIDED: u8 = 3;
 const EXIT_NO_ANSWER: u8 = 4;
-/// Number of images in one command for a node. On Kubernetes they are part of a URL.
-const IMAGES_PER_COMMAND: usize = 128;
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArguments {
@@ -45,24 +43,33 @@ pub(crate) async fn run(CheckArguments { images, query }: CheckArguments) -> Res
     let mut images: Vec<ImageReference> = images.into_iter().map(without_proxy).collect();
     images.sort();
     images.dedup();
-    let (console, mut checks) = (Console::new(), Vec::<SourceCheck>::new());
-    for part in images.chunks(IMAGES_PER_COMMAND) {
-        console.awaiting(&format!(
-            "asking the source registries: {} of {} images",
-            checks.len(),
-            images.len()
-        ));
-        let output = node_command::output_of(&running, &query.cluster, &check_command_line(part)).await?;
-        checks.extend(serde_json::from_str::<Vec<SourceCheck>>(&output).map_err(Failure::failed)?);
-    }
-    console.clear_spinner();
-    let checks = Checks::new(checks);
+    let checks = Checks::new(ask_registries(&running, &query.cluster, &images).await?);
     let done = query::print(&checks, query.output)?;
     match checks.worst() {
         Verdict::Gone | Verdict::Refused => Err(Failure::ExitCode(EXIT_NOT_PROVIDED)),
         Verdict::NoAnswer => Err(Failure::ExitCode(EXIT_NO_ANSWER)),
         Verdict::Moved | Verdict::Available => Ok(done),
     }
+}
+
+/// Lets a cache node ask the source registries about `images`.
+pub(super) async fn ask_registries(
+    running: &RunningCluster,
+    cluster: &ClusterArguments,
+    images: &[ImageReference],
+) -> Result<Vec<SourceCheck>, Failure> {
+    let (console, mut checks) = (Console::new(), Vec::<SourceCheck>::new());
+    for part in images.chunks(node_command::IMAGES_PER_COMMAND) {
+        console.awaiting(&format!(
+            "asking the source registries: {} of {} images",
+            checks.len(),
+            images.len()
+        ));
+        let output = node_command::output_of(running, cluster, &check_command_line(part)).await?;
+        checks.extend(serde_json::from_str::<Vec<SourceCheck>>(&output).map_err(Failure::failed)?);
+    }
+    console.clear_spinner();
+    Ok(checks)
 }
 
 async fn in_use(running: &RunningCluster) -> Result<Vec<ImageReference>, ReportError> {

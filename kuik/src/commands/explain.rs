@@ -25,7 +25,8 @@ const EXIT_NO_RESPONSE: u8 = 5;
 pub(crate) struct ExplainArguments {
     /// Image as in a pod's spec, or as it is pulled through the proxy; also a digest, or the URL of a manifest
     image: ImageArgument,
-    /// Platform of an index to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this
+    /// For a multi-platform image, the platform to check, such as linux/arm64, or `all` [default: the platform of the
+    /// Kubernetes nodes, or of this
     /// machine]
     #[arg(long)]
     platform: Option<String>,

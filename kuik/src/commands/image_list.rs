@@ -24,10 +24,11 @@ pub(super) struct ImageList {
     /// File with a list of images and # comments, or - for standard input (repeatable)
     #[arg(long, short, value_name = "FILE")]
     file: Vec<PathBuf>,
-    /// For each image without a tag, take the tags that match, such as '1.*'
+    /// For each image that is named without a tag, take all tags at its registry that match this pattern, such as '1.*'
     #[arg(long, value_name = "PATTERN")]
     tags: Option<TagPattern>,
-    /// Take only this many of these tags, with the highest versions; * then stands only for numbers and dots
+    /// Of the tags that match --tags, take only this many with the highest versions; * then matches only digits and
+    /// dots
     #[arg(long, value_name = "NUMBER", requires = "tags")]
     highest: Option<NonZeroUsize>,
 }

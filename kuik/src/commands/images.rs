@@ -11,7 +11,8 @@ use crate::target::query::{self, RunningCluster};
 
 #[derive(Debug, Args)]
 pub(crate) struct ImagesArguments {
-    /// List only images whose name contains all these words; eight or more characters of a digest also work
+    /// List only images whose name contains all these words; a word may also be the first eight or more characters of a
+    /// digest
     #[arg(value_name = "WORD")]
     words: Vec<String>,
     /// List only images of this source registry, such as docker.io
@@ -54,7 +55,7 @@ pub(crate) async fn run(arguments: ImagesArguments) -> Result<Ended, Failure> {
         console.note(&format!("warning: {caveat}"));
     }
     let images = match arguments.query.output {
-        Output::Text => Images::select_grouped(&catalog, &selection, limit),
+        Output::Text | Output::Wide => Images::select_grouped(&catalog, &selection, limit),
         Output::Json => Images::select(&catalog, &selection, limit),
     };
     query::print(&images, arguments.query.output)

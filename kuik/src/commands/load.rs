@@ -30,7 +30,7 @@ pub(crate) struct LoadArguments {
     /// A tar file with or without gzip, a directory, or - for standard input
     #[arg(value_name = "ARCHIVE")]
     archive: PathBuf,
-    /// The name for the only image of the archive, such as builds.internal/api:7
+    /// If the archive has one image, load it under this name, such as builds.internal/api:7
     #[arg(long, value_name = "IMAGE", value_parser = parse_name)]
     name: Option<ImageReference>,
     /// Load only this platform of a multi-platform image, such as linux/amd64 (repeatable) [default: all in the archive]
@@ -51,13 +51,13 @@ pub(super) struct Policy {
     /// Let all namespaces use these repositories, such as 'docker.io/*', unless they are private already (repeatable)
     #[arg(long, value_name = "PATTERN", value_delimiter = ',', value_parser = parse_repositories)]
     public: Vec<ImagePattern>,
-    /// Move tags that serve another image
+    /// If the cache already has another image under a tag, move the tag to the image of the archive
     #[arg(long)]
     replace: bool,
-    /// Load and pin only what the cache cannot serve, and leave tags alone that serve another image
+    /// Load and pin only the images that the cache cannot serve; a tag that already has another image is left alone
     #[arg(long)]
     missing: bool,
-    /// Treat the images like pulled images, which expire if their registries have them
+    /// Do not pin the images. Like pulled images, they then expire when they are unused and their registries have them
     #[arg(long)]
     no_pin: bool,
 }

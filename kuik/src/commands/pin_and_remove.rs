@@ -38,8 +38,8 @@ pub(crate) async fn run(change: Change, arguments: Images<ClusterArguments>) -> 
     if target.is_on_kubernetes() {
         (images, is_refused) = change_objects(&target, change, images).await?;
     }
-    if !images.is_empty() {
-        let results = change_in_cache(target, change, images).await?;
+    for part in images.chunks(node_command::IMAGES_PER_COMMAND) {
+        let results = change_in_cache(target.clone(), change, part.to_vec()).await?;
         is_refused |= Reason::NotRemoved.is_in(&results);
         console::print(&Reason::NotRemoved.remove_from(&results)).map_err(Failure::failed)?;
     }

@@ -53,7 +53,7 @@ pub(crate) struct PrefetchArguments {
     /// Wait until the nodes have the images, and fail if they cannot get them
     #[arg(long)]
     wait: bool,
-    /// Wait, and then delete the Prefetch: new nodes do not get the images
+    /// Wait like --wait, and then delete the Prefetch, so that nodes that join later do not get the images
     #[arg(long)]
     once: bool,
     /// How long to wait, such as 90s or 1h

@@ -40,8 +40,8 @@ pub(crate) struct PreflightArguments {
     /// Label selector for the nodes, such as pool=gpu [default: all Linux nodes]
     #[arg(long, value_name = "SELECTOR")]
     nodes: Option<String>,
-    /// Check the mirror of this registry, which is then asked for an image that it does not have [default: one that
-    /// does not exist; with CRI-O the first of mirror.crio.registries]
+    /// Check that pulls from this registry use the mirror. The check requests an image that does not exist, also from
+    /// the registry itself [default: a made-up registry; with CRI-O, the first of mirror.crio.registries]
     #[arg(long, value_name = "HOST")]
     registry: Option<SourceHost>,
     #[command(flatten)]

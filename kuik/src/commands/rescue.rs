@@ -44,13 +44,13 @@ pub(crate) struct RescueArguments {
     /// The archive to write
     #[arg(long, short, value_name = "PATH", default_value = "rescued.tar", value_parser = save::parse_output)]
     output: PathBuf,
-    /// Replace an archive even if it has images that the new one lacks
+    /// Replace an existing archive even if it has images that the new archive would lack
     #[arg(long)]
     overwrite: bool,
     /// Read from this node (repeatable) [default: nodes whose pods run the image]
     #[arg(long, value_name = "NAME", requires = "image")]
     node: Vec<String>,
-    /// The digest of the image, if no pod runs it or its pods disagree
+    /// The digest of the image; needed if no pod runs the image, or if its pods run different digests
     #[arg(long, value_name = "DIGEST", requires = "image")]
     digest: Option<Digest>,
     /// containerd's directory io.containerd.content.v1.content on the nodes [default: as usual for the node's platform]

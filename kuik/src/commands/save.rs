@@ -34,7 +34,7 @@ pub(crate) struct SaveArguments {
     /// The tar file to write, or a directory with a slash at its end
     #[arg(long, short, value_name = "PATH", value_parser = parse_output)]
     output: PathBuf,
-    /// Replace an archive even if it has images that the new one lacks
+    /// Replace an existing archive even if it has images that the new archive would lack
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]
@@ -45,7 +45,8 @@ pub(crate) struct SaveArguments {
     /// Leave out signatures and other referrers
     #[arg(long)]
     no_signatures: bool,
-    /// Read from the cache of a running cluster: the named images, or else all but the earlier versions of tags
+    /// Read from the running cache instead of the registries. Without IMAGE, saves all cached images except the earlier
+    /// versions of tags
     #[arg(long, conflicts_with_all = ["from", "config", "tags"])]
     cached: bool,
     /// Take only the cached images that meet this condition (repeatable)

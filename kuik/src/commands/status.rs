@@ -1,4 +1,4 @@
-//! `kuik status`: members, leader, lag, replicas and running fills.
+//! `kuik status`: whether the cache is healthy and protects its clients, and the state of each cache node.
 
 use std::time::Duration;
 
@@ -6,13 +6,14 @@ use clap::Args;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::{Ended, Phase, Shutdown};
 use reports::ReportError;
-use reports::status::{ClusterStatus, MemberState, Proxies};
+use reports::status::{ClusterStatus, Overview};
 use tokio::time::{Instant, sleep};
 
-use crate::args::{ClusterArguments, QueryArguments, duration};
+use crate::args::{ClusterArguments, Output, QueryArguments, duration};
 use crate::local::port_owner::PortOwner;
 use crate::output::console::Console;
 use crate::output::hints;
+use crate::target::components;
 use crate::target::query::{self, RunningCluster};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,11 +32,11 @@ pub(crate) struct StatusArguments {
     /// List all background jobs of the cache nodes, not only the failing jobs
     #[arg(long)]
     jobs: bool,
-    /// Exit with 3 unless all cache nodes are ok and all proxies are ready, 4 without a quorum or any ready proxy, and 5 if
-    /// the cluster does not respond
+    /// Exit with 3 if a cache node is not ok or a proxy is not ready, with 4 if there is no quorum or no ready proxy at
+    /// all, and with 5 if no cache node responds
     #[arg(long)]
     exit_code: bool,
-    /// First wait, with a progress bar, until all nodes have their replicas and all blobs are moved
+    /// First wait until the cache has finished copying blobs, as it does after a resize or a lost disk
     #[arg(long)]
     wait: bool,
     /// How long --wait waits, such as 90s or 2h
@@ -47,41 +48,54 @@ pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
     if arguments.wait {
         wait_until_settled(&arguments.query.cluster, arguments.timeout).await?;
     }
-    let mut status = match ask(&arguments.query.cluster).await {
-        Ok(status) => status,
+    let (status, overview) = match ask(&arguments).await {
+        Ok(found) => found,
         Err(error) if arguments.exit_code => {
             eprintln!("error: {}", hints::adapted(&one_line(&error)));
             return Err(Failure::ExitCode(EXIT_NO_RESPONSE));
         }
         Err(error) => return Err(Failure::failed(error)),
     };
-    status.lists_all_jobs = arguments.jobs;
-    let done = query::print(&status, arguments.query.output)?;
-    match exit_code(&status) {
-        Some(code) if arguments.exit_code => Err(Failure::ExitCode(code)),
+    let done = match overview {
+        Some(overview) => query::print_text(&overview, arguments.query.output)?,
+        None => query::print(&status, arguments.query.output)?,
+    };
+    match arguments.exit_code {
+        true if status.is_down() => Err(Failure::ExitCode(EXIT_DOWN)),
+        true if status.is_degraded() => Err(Failure::ExitCode(EXIT_DEGRADED)),
         _ => Ok(done),
     }
 }
 
-async fn ask(arguments: &ClusterArguments) -> Result<ClusterStatus, ReportError> {
-    let running = RunningCluster::find(arguments).await?;
-    let mut status = running.status().await?;
+/// Returns the status. Only people get the overview, for which all images must be listed.
+async fn ask(arguments: &StatusArguments) -> Result<(ClusterStatus, Option<Overview>), ReportError> {
+    let running = RunningCluster::find(&arguments.query.cluster).await?;
+    if arguments.query.output == Output::Json {
+        let mut status = running.status().await?;
+        add_process_ids(&mut status, &running);
+        return Ok((status, None));
+    }
+    let other_components = async {
+        match running.installation() {
+            Some(installation) => components::warnings(&arguments.query.cluster, &installation.namespace).await,
+            None => Vec::new(),
+        }
+    };
+    let (overview, warnings) = tokio::join!(Overview::fetch(&running), other_components);
+    let mut overview = overview?;
+    overview.status.warnings.extend(warnings);
+    add_process_ids(&mut overview.status, &running);
+    overview.status.lists_all_jobs = arguments.jobs;
+    Ok((overview.status.clone(), Some(overview)))
+}
+
+fn add_process_ids(status: &mut ClusterStatus, running: &RunningCluster) {
     if let Some((cluster, _)) = running.local() {
         // The nodes do not report their process ids. Both lists are in the order of ordinals.
         for (member, node) in status.nodes.iter_mut().zip(&cluster.nodes) {
             member.pid = PortOwner::of(node.listen.admin.port()).child_pid();
         }
     }
-    Ok(status)
-}
-
-fn exit_code(status: &ClusterStatus) -> Option<u8> {
-    let proxies = status.proxies.as_ref();
-    if !status.quorum || proxies.is_some_and(Proxies::are_down) {
-        return Some(EXIT_DOWN);
-    }
-    let are_nodes_ok = status.nodes.iter().all(|node| node.state == MemberState::Ok);
-    (!are_nodes_ok || proxies.and_then(Proxies::caveat).is_some()).then_some(EXIT_DEGRADED)
 }
 
 /// Shows the progress of the cluster's backlog until there is none.

@@ -19,10 +19,11 @@ pub(crate) struct TagRuleArguments {
     /// Repository and tags, in which * matches anything, such as 'nginx:1.*'; without a tag, all tags
     #[arg(value_name = "IMAGE", value_parser = tags_of_repository)]
     tags: (ImageReference, TagPattern),
-    /// How long the source registry must have a new image before the tag serves it, such as 24h; 0 for no wait
+    /// When the tag moves at its registry, keep serving the previous image for this long, such as 24h; 0 for no wait
     #[arg(long, value_name = "DURATION", value_parser = cool_down)]
     cool_down: Option<String>,
-    /// When a pull checks the tag at its source registry: always, never, or such as 'after: 1h'
+    /// When a pull checks the tag at its source registry: always, never, or when the last check has reached an age, as
+    /// in 'after: 1h'
     #[arg(long, value_name = "POLICY", value_parser = freshness)]
     freshness: Option<String>,
     /// Remove the cool-down and the freshness policy of this rule; a freeze stays
@@ -112,12 +113,12 @@ impl std::fmt::Display for Rules {
         if self.tags.is_empty() {
             return writeln!(f, "{} has no rules for its tags", self.repository);
         }
-        let mut table = Table::new(["TAGS", "COOL-DOWN", "FRESHNESS", "FROZEN AT"]);
+        let mut table = Table::folded(["TAGS", "COOL-DOWN", "FRESHNESS", "FROZEN AT"]);
         for rule in &self.tags {
             let tags = format!("{}:{}", self.repository, rule.pattern);
             let cells = [&tags, &rule.cool_down, &rule.freshness, short_digest(&rule.frozen_at)];
             table.row(cells.map(|cell| if cell.is_empty() { "-" } else { cell }.to_owned()));
         }
-        write!(f, "{table}")
+        std::fmt::Display::fmt(&table, f)
     }
 }

@@ -374,7 +374,7 @@ async fn serve(
     }
     let text = match arguments.output {
         Output::Json => format!("{}\n", ready.to_json()),
-        Output::Text => {
+        Output::Text | Output::Wide => {
             let mut sources: Vec<_> = arguments.upstream.iter().map(|rule| rule.host.clone()).collect();
             sources.dedup();
             banner::text(&ready, &prepared.data, demo.as_ref(), &sources, &called_as())
@@ -384,7 +384,7 @@ async fn serve(
     if formed.lacks_object_store {
         console.note("warning: this cluster keeps blobs in an object store, and cannot serve them without --blobs URL");
     }
-    if let Some(url) = arguments.blobs.as_ref().filter(|_| arguments.output == Output::Text) {
+    if let Some(url) = arguments.blobs.as_ref().filter(|_| arguments.output != Output::Json) {
         console.note(&format!(
             "pulls do not wait for {}: kuik status shows whether it works",
             url.location()

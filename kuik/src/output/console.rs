@@ -4,6 +4,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use daemon::runtime::Failure;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use reports::text::size;
 
@@ -147,4 +148,21 @@ pub(crate) fn ask(question: &str) -> io::Result<bool> {
     let mut answer = String::new();
     tokio::task::block_in_place(|| io::stdin().read_line(&mut answer))?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+/// Asks before a command with the flag `--yes` changes anything.
+///
+/// # Errors
+/// Unless a person at a terminal agrees.
+pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::bad_start(
+            "nobody can confirm this, because the input is no terminal: add --yes",
+        ));
+    }
+    if ask(question).map_err(Failure::failed)? {
+        Ok(())
+    } else {
+        Err(Failure::failed("this was not confirmed, so nothing has changed"))
+    }
 }

@@ -154,6 +154,13 @@ impl Nodes for ForwardedNodes {
         }
     }
 
+    fn none_responds(&self, reason: RequestError) -> ReportError {
+        let namespace = self.installation().namespace;
+        ReportError::new(format!(
+            "no cache node responds ({reason}): check their pods with kubectl get pods --namespace {namespace}"
+        ))
+    }
+
     async fn proxies(&self) -> Option<Proxies> {
         let installation = self.installation();
         let proxies = Arc::clone(&self.lock().proxies);

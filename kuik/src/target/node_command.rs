@@ -19,6 +19,9 @@ use crate::target::installation::Installation;
 use crate::target::kubectl;
 use crate::target::query::{self, RunningCluster};
 
+/// Number of images in one command for a node. On Kubernetes they are part of a URL.
+pub(crate) const IMAGES_PER_COMMAND: usize = 128;
+
 /// Long enough for gigabytes through a slow API server.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 /// Path of a cache node's configuration in the chart's pods.

@@ -99,6 +99,7 @@ struct WorkloadStatus {
     current_revision: String,
     update_revision: String,
     updated_replicas: usize,
+    ready_replicas: usize,
     number_ready: u32,
     desired_number_scheduled: u32,
 }
@@ -209,6 +210,11 @@ impl Metadata {
 }
 
 impl Workload {
+    /// Whether a Deployment or a StatefulSet has a ready pod.
+    pub(crate) fn has_ready_pod(&self) -> bool {
+        self.status.ready_replicas > 0
+    }
+
     pub(crate) fn owns(&self, pod: &Pod) -> bool {
         pod.metadata
             .owner_references

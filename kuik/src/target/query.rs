@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::args::{ClusterArguments, Output};
 use crate::local::cluster::Cluster;
 use crate::local::data_dir::DataDir;
-use crate::output::{console, hints};
+use crate::output::{console, screen};
 use crate::target::forwarded_nodes::ForwardedNodes;
 use crate::target::installation::Installation;
 use crate::target::kubectl::Kubectl;
@@ -121,9 +121,19 @@ impl Deref for RunningCluster {
 
 /// Prints `document` in the requested format; its `Display` is the text output.
 pub(crate) fn print<T: Serialize + Display>(document: &T, output: Output) -> Result<Ended, Failure> {
+    if output != Output::Json {
+        return print_text(document, output);
+    }
+    let json = serde_json::to_string_pretty(document).map_err(Failure::failed)?;
+    console::print(&(json + "\n")).map_err(Failure::failed)?;
+    Ok(done())
+}
+
+/// Prints a document that has no JSON form.
+pub(crate) fn print_text(document: &impl Display, output: Output) -> Result<Ended, Failure> {
     let text = match output {
-        Output::Text => hints::adapted(&document.to_string()),
-        Output::Json => serde_json::to_string_pretty(document).map_err(Failure::failed)? + "\n",
+        Output::Wide => screen::wide(document),
+        Output::Text | Output::Json => screen::fitted(document),
     };
     console::print(&text).map_err(Failure::failed)?;
     Ok(done())

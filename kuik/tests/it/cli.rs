@@ -186,3 +186,42 @@ fn up_refuses_invalid_values() {
 fn is_empty(directory: &Path) -> bool {
     std::fs::read_dir(directory).map_or(true, |mut entries| entries.next().is_none())
 }
+
+#[test]
+fn names_of_other_programs_get_a_hint() {
+    for (wrong, right) in [
+        ("drill", "chaos"),
+        ("ls", "images"),
+        ("list", "images"),
+        ("pull", "warm"),
+        ("ui", "page"),
+    ] {
+        let output = Fixture::new().kuik(&[wrong]);
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(2), "{text}");
+        assert!(text.contains(&format!("tip: use kuik {right}. ")), "{text}");
+        assert_eq!(text.matches("tip:").count(), 1, "{text}");
+    }
+}
+
+#[test]
+fn help_says_where_to_begin_and_has_examples_for_the_program_that_was_called() {
+    let fixture = Fixture::new();
+    let plugin = fixture.path("kubectl-kuik");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_kuik"), &plugin).unwrap();
+    for (program, typed) in [
+        (Path::new(env!("CARGO_BIN_EXE_kuik")), "kuik"),
+        (&plugin, "kubectl kuik"),
+    ] {
+        let help =
+            |words: &[&str]| String::from_utf8(Command::new(program).args(words).output().unwrap().stdout).unwrap();
+        let text = help(&["--help"]);
+        let (_, begin) = text.split_once("Where to begin:").unwrap();
+        assert!(begin.contains(&format!("\n  {typed} status ")), "{text}");
+        let text = help(&["help", "blobs", "move"]);
+        assert!(
+            text.contains(&format!("Examples:\n  {typed} blobs move --to")),
+            "{text}"
+        );
+    }
+}

@@ -43,7 +43,7 @@ fn kubectl_gets_commands_flags_and_values() {
         ("demo", ":4"),
         ("blobs mo", "move :4"),
         ("explain nginx --kube", "--kubeconfig :4"),
-        ("status --output ", "text json :4"),
+        ("status --output ", "text wide json :4"),
         ("status --output=j", "json :4"),
         ("status --jobs --kubeconfig ", ":0"),
         ("blobs check -n move --con", "--context :4"),

@@ -335,9 +335,18 @@ impl Cluster {
     /// # Errors
     /// If it does not start.
     pub fn kuik_output(&self, arguments: &[&str]) -> Result<std::process::Output> {
+        // No line break may split the words that a test looks for.
+        self.kuik_within(1000, arguments)
+    }
+
+    /// Runs a `kuik` command that may fail, as on a screen of this width.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn kuik_within(&self, columns: u16, arguments: &[&str]) -> Result<std::process::Output> {
         let mut kuik = Command::new(program("kuik")?);
         kuik.args(arguments).arg("--data").arg(self.data());
-        kuik.output().context("start kuik")
+        kuik.env("COLUMNS", columns.to_string()).output().context("start kuik")
     }
 
     /// Waits until a node is ready.

@@ -200,6 +200,8 @@ impl<'host> Install<'host> {
         command.args(arguments).arg("--data").arg(self.data());
         command.env_clear().envs(self.surroundings.variables.iter().cloned());
         command.env("KUIK_BIN_DIR", programs).env("KUIK_SHORT_TIMERS", "1");
+        // No line break may split a command that the status recommends.
+        command.env("COLUMNS", "1000");
         command.envs(std::env::var_os(daemon::defect::VARIABLE).map(|name| (daemon::defect::VARIABLE, name)));
         command.envs([("AWS_ACCESS_KEY_ID", "tester"), ("AWS_SECRET_ACCESS_KEY", "unchecked")]);
         command

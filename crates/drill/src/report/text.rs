@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use reports::text::{Table, count, fold};
+use reports::text::{Table, count};
 
 use super::{Report, time_text};
 use crate::finding::{Finding, Severity};
@@ -11,7 +11,7 @@ use crate::timeline::PodStart;
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.faults.is_empty() {
-            let mut table = Table::new(["FAULT", "RECOVERED AFTER", "PULLS", "FAILED", "SLOWEST"]);
+            let mut table = Table::folded(["FAULT", "RECOVERED AFTER", "PULLS", "FAILED", "SLOWEST"]);
             for row in &self.faults {
                 table.row([
                     row.fault.name.clone(),
@@ -21,7 +21,8 @@ impl fmt::Display for Report {
                     time_text(row.pulls.slowest_seconds),
                 ]);
             }
-            writeln!(f, "{table}")?;
+            table.fmt(f)?;
+            writeln!(f)?;
         }
         for skipped in &self.skipped {
             writeln!(f, "skipped  {}: {}", skipped.name, skipped.reason)?;
@@ -54,11 +55,7 @@ impl fmt::Display for Finding {
             Severity::Advice => "advice",
         };
         let remedy = self.remedy.as_ref().map(|remedy| format!("\n         to do: {remedy}"));
-        f.write_str(&fold(&format!(
-            "{label:<8} {}{}",
-            self.text,
-            remedy.unwrap_or_default()
-        )))
+        writeln!(f, "{label:<8} {}{}", self.text, remedy.unwrap_or_default())
     }
 }
 

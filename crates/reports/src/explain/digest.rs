@@ -46,7 +46,7 @@ pub async fn explain(
     let mut explained = explain_replicas(cluster, &image, platform).await?;
     explained.image = digest.to_string();
     if !explained.is_known() {
-        "no node that answers knows an image of this digest; the digest of a layer and the image ID that docker shows name \
+        "the cache does not know an image with this digest; the digest of a layer and the image ID that docker shows name \
          none: name the image instead"
             .clone_into(&mut explained.reason);
     }

@@ -57,6 +57,7 @@ pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<Ex
         copies_per_blob: reports.iter().find_map(|report| report.report.copies_per_blob),
         exchanged: reports.iter().map(|report| report.report.exchanged).sum(),
         has_reason: false,
+        cached_tags: Vec::new(),
         manifests,
         source_failure: None,
         source_failure_kind: None,
@@ -195,7 +196,7 @@ fn names<'name>(names: impl Iterator<Item = &'name str>) -> Vec<String> {
 /// Returns whether everything for the requested platform is cached, and the reason.
 fn verdict(manifests: &[ManifestExplained], platform: &PlatformFilter) -> (bool, String) {
     if manifests.is_empty() {
-        return (false, "no node that answers knows it".to_owned());
+        return (false, "the cache does not know this image".to_owned());
     }
     let requested: Vec<_> = manifests.iter().filter(|manifest| manifest.asked).collect();
     let images: Vec<_> = requested.iter().filter(|manifest| !manifest.is_index).collect();
@@ -203,7 +204,7 @@ fn verdict(manifests: &[ManifestExplained], platform: &PlatformFilter) -> (bool,
         return (false, format!("it has no manifest for {platform}"));
     }
     if requested.iter().any(|manifest| manifest.held_by.is_empty()) {
-        return (false, "a manifest is held by no node that answers".to_owned());
+        return (false, "no reachable cache node has one of its manifests".to_owned());
     }
     let blobs = images.iter().flat_map(|image| &image.blobs);
     let missing = blobs.clone().filter(|blob| blob.held_by.is_empty()).count();
@@ -211,20 +212,23 @@ fn verdict(manifests: &[ManifestExplained], platform: &PlatformFilter) -> (bool,
         let all = blobs.count();
         return (
             false,
-            format!("{missing} of {all} blobs are held by no node that answers"),
+            format!("{missing} of {all} blobs are on no reachable cache node"),
         );
     }
     if !requested.iter().all(|manifest| manifest.cached) {
-        return (false, "no node that answers lists the blobs of a manifest".to_owned());
+        return (
+            false,
+            "no reachable cache node lists the blobs of a manifest".to_owned(),
+        );
     }
     let or_object_store = if blobs.clone().any(|blob| blob.held_by == [OBJECT_STORE]) {
-        ", or by the object store"
+        ", or in the object store"
     } else {
         ""
     };
     (
         true,
-        format!("every blob is held by a node that answers{or_object_store}"),
+        format!("every blob is on a reachable cache node{or_object_store}"),
     )
 }
 

@@ -8,7 +8,7 @@ use super::{BlobExplained, Explanation, PlatformFilter};
 use crate::cached_images::CachedImage;
 use crate::outlook::{Facts, Outlook, Risk};
 use crate::status::Proxies;
-use crate::text::{OBJECT_STORE, fold};
+use crate::text::OBJECT_STORE;
 
 /// The output of `kuik explain`. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -79,7 +79,7 @@ impl Explanation {
 
 impl fmt::Display for WithOutlook<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.explanation)?;
+        self.explanation.fmt(f)?;
         // The explanation already covers what the cache has.
         let warning = match (&self.outlook_reason, &self.caveat) {
             _ if !self.explanation.cached => return Ok(()),
@@ -87,6 +87,6 @@ impl fmt::Display for WithOutlook<'_> {
             (_, Some(caveat)) => caveat.clone(),
             _ => return Ok(()),
         };
-        f.write_str(&fold(&format!("\noutlook  {warning}\n")))
+        writeln!(f, "\noutlook  in a registry outage: {warning}")
     }
 }

@@ -6,22 +6,13 @@ use proto::tag_rules::OVERDUE;
 
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
 use crate::removals;
-use crate::text::{
-    OBJECT_STORE, Table, WIDTH_MAX, advice, failure, fold_to, list, short_digest, since, size, source_name,
-};
+use crate::text::{OBJECT_STORE, Table, advice, failure, list, short_digest, since, size, source_name};
 
-/// The width of the format, as in `{:80}`, is that of the terminal.
+/// Maximum number of other tags that are named.
+const TAGS_MAX: usize = 10;
+
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::new();
-        let width = f.width().unwrap_or(WIDTH_MAX);
-        self.write(&mut text, width)?;
-        f.write_str(&fold_to(&text, width))
-    }
-}
-
-impl Explanation {
-    fn write(&self, f: &mut impl fmt::Write, width: usize) -> fmt::Result {
         let image = match self.image.split_once('@').filter(|_| self.is_known()) {
             // A later line shows the complete digest.
             Some((name, digest)) => format!("{name}@{}", short_digest(digest)),
@@ -52,6 +43,18 @@ impl Explanation {
                 since(missing)
             )?;
         }
+        if !self.cached_tags.is_empty() {
+            let (named, more) = self.cached_tags.split_at(self.cached_tags.len().min(TAGS_MAX));
+            let more = match more.len() {
+                0 => String::new(),
+                n_more => format!(", and {n_more} more, which kuik images lists"),
+            };
+            writeln!(
+                f,
+                "tags     the cache has other tags of this repository: {}{more}",
+                named.join(", ")
+            )?;
+        }
         if !self.did_you_mean.is_empty() {
             writeln!(f, "did you mean {}?", self.did_you_mean.join(" or "))?;
         }
@@ -64,13 +67,13 @@ impl Explanation {
                 format!("; the tag has moved to {digest}, which is not completely cached yet")
             });
             let stale = if self.stale && self.missing_at_ms.is_none() && self.only_copy.is_none() {
-                "; the source did not respond when the tag was last requested"
+                "; the registry did not respond when the tag was last requested"
             } else {
                 ""
             };
             writeln!(
                 f,
-                "checked  with its source {} ago{}{stale}",
+                "checked  with its source registry {} ago{}{stale}",
                 since(checked),
                 moved.unwrap_or_default()
             )?;
@@ -121,14 +124,17 @@ impl Explanation {
         if self.manifests.len() == 1 && !self.manifests[0].is_index {
             writeln!(
                 f,
-                "platform it has no index, so every platform gets this one image, whatever it was built for"
+                "note     it has no index of platforms, so every platform gets this one image"
             )?;
         }
         if self.private {
-            writeln!(f, "private  only namespaces with a grant for its repository may use it")?;
+            writeln!(
+                f,
+                "private  only namespaces that have a pull secret or an access rule for its repository may use it"
+            )?;
         }
         for manifest in &self.manifests {
-            write!(f, "{manifest:width$}")?;
+            manifest.fmt(f)?;
         }
         match self.unreachable.as_slice() {
             [] => Ok(()),
@@ -141,6 +147,7 @@ impl fmt::Display for ManifestExplained {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match (&self.platform, self.is_index) {
             (_, true) => "index",
+            (Some(platform), false) if platform == "unknown/unknown" => "attestation",
             (Some(platform), false) => platform,
             (None, false) => "image",
         };
@@ -151,9 +158,9 @@ impl fmt::Display for ManifestExplained {
             return Ok(());
         }
         let mut table =
-            Table::new(["  BLOB", "SIZE", "ON", "CACHED", "FROM", "WHY"]).within(f.width().unwrap_or(WIDTH_MAX));
+            Table::folded(["BLOB", "SIZE", "ON", "CACHED", "FROM", "FETCHED", "WHY"]).wide_only(&["FETCHED"]);
         self.blobs.iter().for_each(|blob| blob.add_to(&mut table));
-        write!(f, "{table}")
+        table.fmt(f)
     }
 }
 
@@ -161,31 +168,30 @@ impl BlobExplained {
     /// Adds a row for each node, and one for the object store if it has the blob.
     fn add_to(&self, table: &mut Table) {
         let is_uploaded = self.held_by.iter().any(|name| name == OBJECT_STORE);
-        let object_store = is_uploaded.then(|| ["object store", "yes", "-", "-"].map(str::to_owned));
-        let mut blob = [format!("  {}", short_digest(&self.digest)), size(self.size_bytes)];
-        for [on, cached, from, why] in self.nodes.iter().map(BlobOnNode::cells).chain(object_store) {
+        let object_store = is_uploaded.then(|| ["object store", "yes", "-", "-", "-"].map(str::to_owned));
+        let mut blob = [short_digest(&self.digest).to_owned(), size(self.size_bytes)];
+        for [on, cached, from, fetched, why] in self.nodes.iter().map(BlobOnNode::cells).chain(object_store) {
             let [digest, size] = std::mem::take(&mut blob);
-            table.row([digest, size, on, cached, from, why]);
+            table.row([digest, size, on, cached, from, fetched, why]);
         }
     }
 }
 
 impl BlobOnNode {
-    fn cells(&self) -> [String; 4] {
+    fn cells(&self) -> [String; 5] {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        let cached = if self.here { "yes" } else { "no" };
+        let (cached, source) = if self.here {
+            ("yes", self.source.as_ref())
+        } else {
+            ("no", None)
+        };
         [
             node_name(&self.node),
             cached.to_owned(),
-            or_dash(self.origin()),
+            or_dash(source.map(|source| source_name(source).to_owned())),
+            or_dash(source.and(self.fetched_at_ms).map(|at| format!("{} ago", since(at)))),
             or_dash(self.reason.clone()),
         ]
-    }
-
-    fn origin(&self) -> Option<String> {
-        let source = source_name(self.source.as_ref().filter(|_source| self.here)?);
-        let fetched = self.fetched_at_ms.map(|at| format!(" {} ago", since(at)));
-        Some(format!("{source}{}", fetched.unwrap_or_default()))
     }
 }
 

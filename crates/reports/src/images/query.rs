@@ -29,7 +29,7 @@ pub struct Query {
 pub enum Filter {
     /// Some pulls would fail if the source registry failed now
     AtRisk,
-    /// The outlook is anything but "served", the cache has the only copy, or a cool-down is overdue
+    /// The image may not be served in a registry outage, its registry has lost it, or a cool-down holds it back too long
     Attention,
     /// The image is pinned
     Pinned,
@@ -55,7 +55,7 @@ pub enum Sort {
     /// By repository and tag
     #[default]
     Name,
-    /// The worst outlook first
+    /// The images that would fare worst in a registry outage first
     Outlook,
     /// The largest first
     Size,

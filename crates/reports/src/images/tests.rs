@@ -135,7 +135,7 @@ fn worst_outlook_comes_first_with_its_reason() {
         (
             "a.test/lost:1",
             Outlook::Fails,
-            "no node that responds has all its blobs",
+            "some of its blobs are on no reachable cache node",
         ),
         ("b.test/partial:1", Outlook::Fails, "it is not completely cached yet"),
         (
@@ -151,7 +151,7 @@ fn worst_outlook_comes_first_with_its_reason() {
         (
             "a.test/single:1",
             Outlook::OneReplica,
-            "only one node that responds has some of its blobs",
+            "some of its blobs are on only one reachable cache node",
         ),
         ("a.test/served:1", Outlook::Served, ""),
         ("a.test/stored:1", Outlook::Served, ""),
@@ -188,7 +188,10 @@ corp.test/new            1    -                    -        -            0     -
 docker.io/library/nginx  1    sha256:0123456789ab  1.0 MiB  linux/amd64  2     in use    complete
 would fail: it is not cached
 ";
-    assert_eq!(images.to_string(), expected);
+    assert_eq!(format!("{images:#200}"), expected);
+    let narrow = images.to_string();
+    assert!(narrow.lines().all(|line| line.len() <= 80), "{narrow}");
+    assert!(narrow.contains(" @sha256:aaaaaaaaaaaa "), "{narrow}");
     let json = serde_json::to_value(&images).unwrap();
     let lengths = ["images", "by_digest", "not_cached"].map(|list| json[list].as_array().unwrap().len());
     assert_eq!(lengths, [2, 1, 1]);
@@ -329,7 +332,7 @@ fn signature_is_listed_with_its_image_unless_it_has_a_problem_of_its_own() {
     ];
     let catalog = catalog(images, None);
     let mut query = Query::default();
-    let text = Images::select_grouped(&catalog, &query, usize::MAX).to_string();
+    let text = format!("{:200}", Images::select_grouped(&catalog, &query, usize::MAX));
     for part in [
         "complete, with signature",
         "sha256-0123456789ab….att",

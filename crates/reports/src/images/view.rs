@@ -7,7 +7,7 @@ use proto::tag_rules::OVERDUE;
 use serde::Serialize;
 
 use super::{Catalog, ImageRow, Outlook, Query};
-use crate::text::{SAVE_ONLY_COPIES, Table, fold, list, short_digest, since, size};
+use crate::text::{SAVE_ONLY_COPIES, Table, list, short_digest, since, size};
 
 /// The selected images. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -67,47 +67,18 @@ impl<'catalog> Images<'catalog> {
 
 impl fmt::Display for Images<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Each image has one line, however long, so that grep finds it.
-        let mut table = Table::new([
-            "REPOSITORY",
-            "TAG",
-            "DIGEST",
-            "SIZE",
-            "PLATFORMS",
-            "PODS",
-            "LAST USE",
-            "STATE",
-        ]);
-        let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
-        for row in &self.rows {
-            let image = &row.image;
-            table.row([
-                image.repository.clone(),
-                or_dash(&row.tag_text()),
-                or_dash(short_digest(&image.digest)),
-                row.size_text(),
-                if image.complete && image.size_bytes > 0 && image.platforms.is_empty() {
-                    // Only an index names platforms.
-                    "single".to_owned()
-                } else {
-                    list(&image.platforms)
-                },
-                row.pods.map_or_else(|| or_dash(""), |pods| pods.to_string()),
-                row.last_use_text(),
-                row.state_text(),
-            ]);
-        }
+        let table = ImageRow::table(&self.rows, f.alternate());
         let mut text = String::new();
         match self.rows.is_empty() {
             true if self.is_cache_empty => writeln!(f, "no image is cached")?,
             true => writeln!(f, "no image matches")?,
-            false => write!(f, "{table}")?,
+            false => table.fmt(f)?,
         }
         if self.truncated {
-            writeln!(text, "the list is cut: there are more images")?;
+            writeln!(text, "there are more images than this list shows")?;
         }
         for (image, error) in &self.failed {
-            writeln!(text, "{image} is desired, but cannot be fetched: {error}")?;
+            writeln!(text, "{image} should be cached, but cannot be fetched: {error}")?;
         }
         let unexplained = self
             .rows
@@ -125,6 +96,12 @@ impl fmt::Display for Images<'_> {
                 "only copy: the source registry no longer has the image, or denies access; kuik check says which\n{SAVE_ONLY_COPIES}"
             )?;
         }
+        if self.rows.iter().any(|row| row.marks().any(|mark| mark == "stale")) {
+            writeln!(
+                text,
+                "stale: the source registry did not confirm the tag at the last check, so pulls get the cached image"
+            )?;
+        }
         if self.rows.iter().any(|row| row.image.overdue) {
             writeln!(text, "overdue: {OVERDUE}")?;
         }
@@ -134,11 +111,50 @@ impl fmt::Display for Images<'_> {
         if !self.unreachable.is_empty() {
             writeln!(text, "nodes that did not respond: {}", list(self.unreachable))?;
         }
-        f.write_str(&fold(&text))
+        f.write_str(&text)
     }
 }
 
 impl ImageRow {
+    /// Returns the table of `kuik images`.
+    pub fn table(rows: &[&Self], is_wide: bool) -> Table {
+        let header = [
+            "REPOSITORY",
+            "TAG",
+            "DIGEST",
+            "SIZE",
+            "PLATFORMS",
+            "PODS",
+            "LAST USE",
+            "STATE",
+        ];
+        let mut table = Table::folded(header).wide_only(&["DIGEST", "PLATFORMS"]);
+        let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
+        for row in rows {
+            let image = &row.image;
+            table.row([
+                image.repository.clone(),
+                if image.tag.is_empty() && row.is_known() && !is_wide {
+                    format!("@{}", short_digest(&image.digest))
+                } else {
+                    or_dash(&row.tag_text())
+                },
+                or_dash(short_digest(&image.digest)),
+                row.size_text(),
+                if image.complete && image.size_bytes > 0 && image.platforms.is_empty() {
+                    // Only an index names platforms.
+                    "single".to_owned()
+                } else {
+                    list(&image.platforms)
+                },
+                row.pods.map_or_else(|| or_dash(""), |pods| pods.to_string()),
+                row.last_use_text(),
+                row.state_text(),
+            ]);
+        }
+        table
+    }
+
     /// Returns the tag. The digest in the tag of an attachment is shortened.
     pub fn tag_text(&self) -> String {
         let tag = &self.image.tag;

@@ -14,25 +14,25 @@ const FAILING_AFTER: Duration = Duration::from_secs(30);
 pub(super) fn summary(nodes: &[MemberStatus]) -> Option<String> {
     jobs(nodes).next()?;
     Some(match jobs(nodes).filter(|(_, job)| is_failing(job)).count() {
-        0 => "none failing".to_owned(),
+        0 => "no background job is failing".to_owned(),
         n_failing => format!("{n_failing} failing, see below"),
     })
 }
 
 /// Returns a table of all jobs, or of the failing jobs; `None` if it would be empty.
-pub(super) fn table(nodes: &[MemberStatus], lists_all: bool) -> Option<String> {
+pub(super) fn table(nodes: &[MemberStatus], lists_all: bool) -> Option<Table> {
     let mut listed = jobs(nodes).filter(|(_, job)| lists_all || is_failing(job)).peekable();
     listed.peek()?;
-    let mut table = Table::new(["BACKGROUND JOB", "NODE", "STATE", "SINCE", ""]);
+    let mut table = Table::folded(["BACKGROUND JOB", "NODE", "STATE", "SINCE", "ERROR"]);
     for (node, job) in listed {
         let (state, since_ms_ago, error) = match &job.failure {
             Some(failure) => ("failing", failure.since_ms_ago, failure.error.as_str()),
-            None => (state_name(job.state), job.since_ms_ago, ""),
+            None => (state_name(job.state), job.since_ms_ago, "-"),
         };
         let since = age(Duration::from_millis(since_ms_ago));
         table.row([&job.name, node, state, &since, error].map(str::to_owned));
     }
-    Some(table.to_string())
+    Some(table)
 }
 
 fn jobs(nodes: &[MemberStatus]) -> impl Iterator<Item = (&str, &WorkerStatus)> {

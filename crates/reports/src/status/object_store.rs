@@ -38,7 +38,10 @@ pub fn text(report: &ObjectStoreStatus) -> String {
         Home::Nodes if report.objects.count == 0 => "has no blobs".to_owned(),
         Home::Nodes => format!("{stored} left to move back to the nodes"),
         Home::Store if report.bootstrap > 0 => {
-            format!("{stored}; {} stay on the nodes for a cold start", report.bootstrap)
+            format!(
+                "{stored}; {} of them also stay on the disks, because the cluster needs them to reach the store",
+                report.bootstrap
+            )
         }
         Home::Store => stored,
         Home::Both => format!("{stored}, also on the nodes"),

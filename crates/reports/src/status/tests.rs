@@ -159,7 +159,7 @@ fn cluster_with_a_majority_on_one_machine_cannot_lose_it() {
     assert_eq!(shared.failure_tolerance, Some(0));
     let text = shared.to_string();
     assert!(
-        text.contains("; cannot lose machine a\n") && !text.contains("can lose 1"),
+        text.contains("are up, but none may fail\n") && text.contains("cannot lose machine a,"),
         "{text}"
     );
     assert!(text.ends_with("kubectl --namespace kuik delete pod r-2\n"), "{text}");
@@ -205,9 +205,10 @@ fn unreachable_node_is_listed_and_its_replicas_do_not_count() {
     answers.push(unreachable(2));
     let status = merge(answers);
     assert!(status.quorum);
+    assert_eq!(status.failure_tolerance, Some(0), "the leader has not noticed it yet");
     assert!(!status.replicas.complete);
     assert_eq!(status.nodes[2].state, MemberState::Unreachable);
-    for part in ["unreachable", "not counting 1 of the nodes"] {
+    for part in ["unreachable", "not counting 1 cache node without"] {
         assert!(status.to_string().contains(part), "{status}");
     }
 }
@@ -227,10 +228,10 @@ fn lost_volume_is_named_beside_the_node_that_is_down_because_of_it() {
     answers.push(unreachable(2));
     let status = merge(answers);
     let text = status.to_string();
-    let [.., running, _, down] = text.lines().collect::<Vec<_>>()[..] else {
+    let [.., heading, down] = text.lines().collect::<Vec<_>>()[..] else {
         panic!("{text}")
     };
-    assert!(!running.contains("disk-1"), "{text}");
+    assert_eq!(heading, "PROBLEMS OF CACHE NODES");
     assert!(
         down.contains("disk-1 is on worker-3,") && down.ends_with(replacement),
         "{text}"
@@ -248,7 +249,7 @@ fn missing_replicas_are_listed_with_their_size() {
     assert!(!status.replicas.complete);
     let text = status.to_string();
     assert!(
-        text.contains("replicas      5 of 8 made, 5.0 MiB missing, 7 images"),
+        text.contains("replicas      5 of 8 blob replicas exist, 5.0 MiB missing"),
         "{text}"
     );
 }
@@ -333,17 +334,19 @@ fn json_form_is_stable() {
     assert_eq!(json["nodes"][0]["state"], "ok");
     assert_eq!(json["nodes"][0]["status"]["role"], "leader");
     assert_eq!(json["copies"]["expected"], 12);
+    assert_eq!(json["desired_images"], 7);
 }
 
 #[test]
 fn process_id_and_raft_id_have_separate_columns() {
     let mut status = merge(healthy(0..3));
     status.nodes[1].pid = Some(4242);
-    let text = status.to_string();
-    let lines: Vec<_> = text.lines().collect();
-    assert!(lines[3].starts_with("NODE    PID   RAFT ID"), "{text}");
-    assert!(lines[5].starts_with("node-1  4242  2 "), "{text}");
-    assert!(lines[6].starts_with("node-2  -     3 "), "{text}");
+    assert!(!status.to_string().contains("PID"), "{status}");
+    let text = format!("{status:#200}");
+    let lines: Vec<_> = text.lines().skip_while(|line| !line.starts_with("NODE")).collect();
+    assert!(lines[0].starts_with("NODE    PID   RAFT ID"), "{text}");
+    assert!(lines[2].starts_with("node-1  4242  2 "), "{text}");
+    assert!(lines[3].starts_with("node-2  -     3 "), "{text}");
 }
 
 #[test]
@@ -351,7 +354,7 @@ fn number_of_nodes_that_can_be_lost_is_that_of_the_leader() {
     let mut answers = healthy(0..3);
     let text = merge(answers.clone()).to_string();
     assert!(
-        text.starts_with("cluster c1, leader node-0; can lose 1 more node\n"),
+        text.starts_with("Cache:      healthy; 3 of 3 cache nodes are up, and 1 may fail\n"),
         "{text}"
     );
     let at_risk = NodeStatus {
@@ -360,15 +363,15 @@ fn number_of_nodes_that_can_be_lost_is_that_of_the_leader() {
     };
     answers[0] = answer(at_risk);
     let text = merge(answers.clone()).to_string();
-    assert!(text.contains("; cannot lose another node now"), "{text}");
-    answers[0].result.as_mut().unwrap().copies_per_blob = Some(1);
-    let text = merge(answers).to_string();
     assert!(
-        text.contains("; cannot lose a node: each blob has one replica"),
+        text.contains("at risk; 3 of 3 cache nodes are up, but none may fail"),
         "{text}"
     );
+    answers[0].result.as_mut().unwrap().copies_per_blob = Some(1);
+    let text = merge(answers).to_string();
+    assert!(text.contains("redundancy    each blob has one replica"), "{text}");
     let alone = merge(healthy(0..1)).to_string();
-    assert!(!alone.contains("lose"), "{alone}");
+    assert!(alone.contains("the only cache node is up"), "{alone}");
 }
 
 #[test]
@@ -377,7 +380,7 @@ fn without_desired_images_missing_replicas_of_any_image_count() {
         let nodes = (0..5).map(|ordinal| {
             let mut status = node_status(ordinal);
             status.desired_images = desired_images;
-            status.failure_tolerance = Some(2);
+            (status.voters, status.failure_tolerance) = (vec![1, 2, 3, 4, 5], Some(2));
             status.copies.missing = u64::from((ordinal as usize) < n_lacking);
             answer(status)
         });
@@ -395,13 +398,6 @@ fn without_desired_images_missing_replicas_of_any_image_count() {
 }
 
 #[test]
-fn number_of_desired_images_is_shown() {
-    let status = merge(healthy(0..3));
-    assert!(status.to_string().contains("made, 7 images desired"), "{status}");
-    assert_eq!(serde_json::to_value(&status).unwrap()["desired_images"], 7);
-}
-
-#[test]
 fn disks_are_mentioned_only_if_blobs_were_bad_or_are_not_checked_in_time() {
     let scrub = |bad_copies: u64, overdue| ScrubStatus {
         percent: 40,
@@ -412,7 +408,7 @@ fn disks_are_mentioned_only_if_blobs_were_bad_or_are_not_checked_in_time() {
     };
     let mut answers = healthy(0..3);
     answers[0].result.as_mut().unwrap().scrub = Some(scrub(0, false));
-    let text = merge(answers.clone()).to_string();
+    let text = format!("{:#200}", merge(answers.clone()));
     assert!(
         !text.contains("disks") && text.contains("SCRUB") && text.contains(" 40 %"),
         "{text}"
@@ -432,7 +428,7 @@ fn removed_images_that_stay_for_a_day_are_mentioned() {
     answers[1].result.as_mut().unwrap().kept_removed_images = Some(40);
     let text = merge(answers).to_string();
     assert!(
-        text.contains("\nspace         40 removed images stay for a day"),
+        text.contains("\nretained      40 removed images stay for a day"),
         "{text}"
     );
 }
@@ -452,7 +448,7 @@ fn replicas_are_not_called_complete_while_a_node_counts_them() {
     let status = merge(answers.collect());
 
     assert_eq!((status.replicas.complete, status.failure_tolerance), (false, Some(0)));
-    assert!(status.to_string().contains("replicas      being counted,"), "{status}");
+    assert!(status.to_string().contains("replicas      being counted\n"), "{status}");
 }
 
 #[test]
@@ -601,7 +597,7 @@ fn status_shows_what_each_node_sends_and_how_many_downloads_wait() {
         sent_bytes_per_second: 250,
         queued_fills: 7,
     });
-    let text = merge(answers).to_string();
+    let text = format!("{:#200}", merge(answers));
     let row = |name| text.lines().find(|line| line.starts_with(name)).unwrap().trim_end();
     assert!(row("node-1").ends_with("900 B  250 B/s, 12 readers"), "{text}");
     assert!(row("node-2").ends_with('-'), "an earlier release: {text}");
@@ -612,7 +608,7 @@ fn status_shows_what_each_node_sends_and_how_many_downloads_wait() {
 fn status_shows_the_version_of_each_node_during_an_upgrade() {
     let mut answers = healthy(0..3);
     answers[2].result.as_mut().unwrap().version = Some("0.3.0+0a1b2c3d".to_owned());
-    let text = merge(answers).to_string();
+    let text = format!("{:#200}", merge(answers));
     let row = |name| text.lines().find(|line| line.starts_with(name)).unwrap();
     assert!(
         row("node-1").ends_with(" <0.3.0") && row("node-2").ends_with(" 0.3.0+0a1b2c3d"),

@@ -1,136 +1,204 @@
 //! The text output of `kuik status`.
 
 use std::cmp::Reverse;
-use std::fmt;
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
 use std::time::Duration;
 
 use proto::report::{Load, LostVolume, NO_QUORUM, NodeStatus, Role};
 
-use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, jobs, object_store};
+use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, Overview, jobs, object_store, summary};
+use crate::images::{Catalog, Tally};
 use crate::text::{RECOVER_ADVICE, Table, advice, age, count, failure, short_digest, size, source_name};
 
 /// Hundreds of fills would push the nodes off the screen.
 const FILLS_MAX: usize = 20;
+const NODE_COLUMNS: [&str; 14] = [
+    "NODE",
+    "PID",
+    "RAFT ID",
+    "STATE",
+    "ROLE",
+    "LAG",
+    "BLOBS",
+    "SIZE",
+    "REPLICAS",
+    "DISK FREE",
+    "SCRUB",
+    "VERSION",
+    "SENT",
+    "SENDING",
+];
+const WIDE_NODE_COLUMNS: &[&str] = &["PID", "RAFT ID", "LAG", "BLOBS", "REPLICAS", "SCRUB", "VERSION", "SENT"];
 
-impl fmt::Display for ClusterStatus {
+/// A label, and the text beside it.
+type Fact = (&'static str, String);
+
+impl Display for Overview {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let unknown = || "unknown".to_owned();
-        let cluster = self.cluster_id.clone().unwrap_or_else(unknown);
-        // Without a quorum, the nodes may still name the leader that they have lost.
-        let leader = self.leader.filter(|_| self.quorum);
-        let leader = leader.map_or_else(unknown, |id| self.name_of(id));
-        let quorum = if self.quorum {
-            String::new()
-        } else {
-            format!("; {NO_QUORUM}")
-        };
-        writeln!(f, "cluster {cluster}, leader {leader}{quorum}{}", self.losses_text())?;
-        if !self.quorum {
-            writeln!(f, "quorum        start any stopped nodes; {RECOVER_ADVICE}")?;
+        let (status, images) = (&self.status, self.images.as_ref());
+        writeln!(f, "Cache:      {}", summary::cache(status))?;
+        writeln!(f, "Images:     {}", summary::images(images, status.proxies.as_ref()))?;
+        writeln!(f, "Registries: {}\n", summary::registries(status, &self.traffic))?;
+        let tally = images.map(Catalog::tally).unwrap_or_default();
+        let rollback = self.rollback_time_left.map(rollback_fact);
+        status.write_details(f, image_facts(tally).into_iter().chain(rollback))
+    }
+}
+
+/// The status alone knows nothing about the images and the pulls. [`Overview`] adds them.
+impl Display for ClusterStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "Cache:      {}\n", summary::cache(self))?;
+        self.write_details(f, [])
+    }
+}
+
+fn image_facts(tally: Tally) -> Vec<Fact> {
+    let mut facts = Vec::new();
+    if tally.at_risk() + tally.unknown + tally.older > 0 {
+        let text = "to see which images, and why: kuik images --only attention";
+        facts.push(("outage risk", text.to_owned()));
+    }
+    if tally.only_copies > 0 {
+        let images = count(tally.only_copies, "image");
+        let text = format!("only the cache can still supply {images}: kuik images --only only-copy");
+        facts.push(("only copies", text));
+    }
+    facts
+}
+
+fn rollback_fact(time_left: Duration) -> Fact {
+    let text = format!(
+        "the rollback window is open: the previous version can start on this data for another {}, and the new version's \
+         features wait until then; to end the window now: kuik finalize-upgrade",
+        age(time_left)
+    );
+    ("upgrade", text)
+}
+
+impl ClusterStatus {
+    fn write_details(&self, f: &mut fmt::Formatter<'_>, first: impl IntoIterator<Item = Fact>) -> fmt::Result {
+        let facts = first.into_iter().chain(self.cluster_facts(f.alternate()));
+        for (label, text) in facts.chain(self.storage_facts()).chain(self.work_facts()) {
+            writeln!(f, "{label:<14}{text}")?;
         }
-        let desired = self.desired_images;
-        let images = if desired == 1 { "image" } else { "images" };
-        writeln!(f, "replicas      {}, {desired} {images} desired", self.replicas_text())?;
-        if let Some(proxies) = &self.proxies {
-            writeln!(f, "proxies       {proxies}")?;
-        }
-        if let Some(report) = &self.object_store {
-            writeln!(f, "object store  {}", object_store::text(report))?;
-        }
-        if let Some(parent) = parent_text(&self.nodes) {
-            writeln!(f, "parent        {parent}")?;
-        }
-        let disks: Vec<String> = self.nodes.iter().filter_map(disk_text).collect();
-        if !disks.is_empty() {
-            writeln!(f, "disks         {}", disks.join("; "))?;
-        }
-        let shortages = self
-            .nodes
-            .iter()
-            .filter_map(|node| node.status.as_ref()?.shortage.as_ref());
-        if let Some(shortage) = shortages.max_by_key(|shortage| shortage.missing_bytes) {
-            writeln!(f, "space         images in use do not fit: {shortage}")?;
-        }
-        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
-        if let Some(n_images) = statuses.find_map(|status| status.kept_removed_images) {
-            writeln!(
-                f,
-                "space         {n_images} removed images stay for a day, since they are the majority; kuik gc \
-                 deletes them immediately"
-            )?;
-        }
-        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
-        if let Some(irreplaceable) = statuses.find_map(|status| status.irreplaceable) {
-            writeln!(f, "space         {irreplaceable}")?;
-        }
-        let queues: Vec<String> = self.nodes.iter().filter_map(queue_text).collect();
-        if !queues.is_empty() {
-            let queues = queues.join(", ");
-            writeln!(f, "queue         {queues}; more cache nodes would run more at once")?;
-        }
-        if let Some(summary) = jobs::summary(&self.nodes) {
-            writeln!(f, "jobs          {summary}")?;
-        }
-        let mut nodes = Table::new([
-            "NODE",
-            "PID",
-            "RAFT ID",
-            "STATE",
-            "ROLE",
-            "LAG",
-            "BLOBS",
-            "SIZE",
-            "REPLICAS",
-            "DISK FREE",
-            "SCRUB",
-            "VERSION",
-            "SENT",
-            "SENDING",
-            "",
-        ]);
+        let mut nodes = Table::folded(NODE_COLUMNS).wide_only(WIDE_NODE_COLUMNS);
         self.nodes.iter().for_each(|node| node.add_to(&mut nodes));
-        write!(f, "\n{nodes}")?;
+        write_table(f, &nodes)?;
+        write_section(f, "PROBLEMS OF CACHE NODES", &self.node_problems())?;
         if let Some(jobs) = jobs::table(&self.nodes, self.lists_all_jobs) {
-            write!(f, "\n{jobs}")?;
+            write_table(f, &jobs)?;
         }
-        if !self.sources.is_empty() {
-            writeln!(f, "\nSOURCE REGISTRIES")?;
+        write_section(f, "SOURCE REGISTRIES", &self.source_problems())?;
+        write_section(f, "WARNINGS", &self.warnings)?;
+        self.write_fills(f)
+    }
+
+    fn reports(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter_map(|node| node.status.as_ref())
+    }
+
+    fn cluster_facts(&self, is_wide: bool) -> Vec<Fact> {
+        let mut facts = Vec::new();
+        if is_wide {
+            let unknown = || "unknown".to_owned();
+            // Without a quorum, the nodes may still name the leader that they have lost.
+            let leader = self.leader.filter(|_| self.quorum);
+            let leader = leader.map_or_else(unknown, |id| self.name_of(id));
+            let cluster = self.cluster_id.clone().unwrap_or_else(unknown);
+            facts.push(("cluster", format!("{cluster}, leader {leader}")));
         }
-        for source in &self.sources {
+        if !self.quorum {
+            facts.push((
+                "quorum",
+                format!("{NO_QUORUM}; start any stopped nodes; {RECOVER_ADVICE}"),
+            ));
+        }
+        let versions: BTreeSet<&str> = self.reports().map(version).collect();
+        if versions.len() > 1 {
+            let versions = Vec::from_iter(versions).join(" and ");
+            facts.push(("upgrade", format!("the cache nodes run different versions: {versions}")));
+        }
+        facts.extend(self.why_no_node_may_fail().map(|reason| ("redundancy", reason)));
+        facts.push(("replicas", self.replicas_text()));
+        facts.extend(self.proxies.as_ref().map(|proxies| ("proxies", proxies.to_string())));
+        facts
+    }
+
+    fn storage_facts(&self) -> Vec<Fact> {
+        let disks: Vec<String> = self.nodes.iter().filter_map(disk_text).collect();
+        let shortages = self.reports().filter_map(|status| status.shortage.as_ref());
+        let shortage = shortages.max_by_key(|shortage| shortage.missing_bytes);
+        let kept_longer = |n_images| {
+            format!(
+                "{n_images} removed images stay for a day instead of the usual grace period, because they are most of the \
+                 cache and may have been removed by mistake; to delete them now: kuik gc"
+            )
+        };
+        let facts = [
+            ("object store", self.object_store.as_ref().map(object_store::text)),
+            ("parent", parent_text(&self.nodes)),
+            ("disks", (!disks.is_empty()).then(|| disks.join("; "))),
+            (
+                "space",
+                shortage.map(|shortage| format!("images in use do not fit: {shortage}")),
+            ),
+            (
+                "retained",
+                self.reports()
+                    .find_map(|status| status.kept_removed_images)
+                    .map(kept_longer),
+            ),
+            (
+                "retained",
+                self.reports()
+                    .find_map(|status| Some(status.irreplaceable?.to_string())),
+            ),
+        ];
+        Vec::from_iter(facts.into_iter().filter_map(|(label, text)| Some((label, text?))))
+    }
+
+    fn work_facts(&self) -> impl Iterator<Item = Fact> {
+        let queues: Vec<String> = self.nodes.iter().filter_map(queue_text).collect();
+        let queue =
+            (!queues.is_empty()).then(|| format!("{}; more cache nodes would run more at once", queues.join(", ")));
+        let jobs = jobs::summary(&self.nodes).map(|summary| ("jobs", summary));
+        queue.map(|text| ("queue", text)).into_iter().chain(jobs)
+    }
+
+    /// A node that is ok has only remarks about other nodes, which have their own line.
+    fn node_problems(&self) -> Vec<String> {
+        let with_problems = self.nodes.iter().filter(|node| node.state != MemberState::Ok);
+        Vec::from_iter(with_problems.map(|node| format!("{}: {}", node.name, node.remarks())))
+    }
+
+    fn source_problems(&self) -> Vec<String> {
+        let failures = self.sources.iter().map(|source| {
             let of = source.repository.as_ref().map(|repository| format!("{repository}: "));
-            writeln!(
-                f,
-                "{}{}",
-                of.unwrap_or_default(),
-                failure(&source.cause, source.failed_ms_ago)
-            )?;
-        }
+            of.unwrap_or_default() + &failure(&source.cause, source.failed_ms_ago)
+        });
         let kinds: Vec<_> = self.sources.iter().filter_map(|source| source.kind).collect();
-        for advice in advice(&kinds, self.environment) {
-            writeln!(f, "{advice}")?;
-        }
-        if !self.warnings.is_empty() {
-            writeln!(f, "\nWARNINGS")?;
-        }
-        for warning in &self.warnings {
-            writeln!(f, "{warning}")?;
-        }
+        let advice = advice(&kinds, self.environment).into_iter().map(str::to_owned);
+        failures.chain(advice).collect()
+    }
+
+    fn write_fills(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.fills.is_empty() {
             return Ok(());
         }
-        let mut fills = Table::new(["FILL", "REPOSITORY", "NODE", "FROM", "PROGRESS", "SINCE"]);
+        let header = ["DOWNLOAD FOR", "BLOB", "NODE", "FROM", "PROGRESS", "SINCE"];
+        let mut fills = Table::folded(header).wide_only(&["BLOB", "NODE"]);
         let mut oldest: Vec<&FillStatus> = self.fills.iter().collect();
         oldest.sort_by_key(|fill| Reverse(fill.progress.started_ms_ago));
         oldest.iter().take(FILLS_MAX).for_each(|fill| fill.add_to(&mut fills));
-        write!(f, "\n{fills}")?;
+        write_table(f, &fills)?;
         match self.fills.len().saturating_sub(FILLS_MAX) {
             0 => Ok(()),
             n_more => writeln!(f, "and {n_more} more; --output json lists all"),
         }
     }
-}
 
-impl ClusterStatus {
     fn name_of(&self, id: u64) -> String {
         let has_id = |node: &&MemberStatus| node.status.as_ref().is_some_and(|status| status.node_id == Some(id));
         self.nodes
@@ -139,29 +207,31 @@ impl ClusterStatus {
             .map_or_else(|| format!("with Raft id {id}"), |node| node.name.clone())
     }
 
-    /// Returns how many nodes can still be lost. Says nothing for a single node or without a quorum, where it is
-    /// obvious.
-    fn losses_text(&self) -> String {
+    /// Returns the reason if it lasts. A node that is down and missing replicas have their own lines.
+    fn why_no_node_may_fail(&self) -> Option<String> {
         if let Some(shared) = &self.shared_machine {
-            return format!("; cannot lose machine {}", shared.machine);
+            return Some(format!(
+                "the cache cannot lose machine {}, see the warning below",
+                shared.machine
+            ));
         }
-        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
-        let has_one_replica = statuses.any(|status| status.copies_per_blob == Some(1));
-        match self.failure_tolerance {
-            Some(0) if self.quorum && self.nodes.len() > 1 && has_one_replica => {
-                "; cannot lose a node: each blob has one replica".to_owned()
+        if self.failure_tolerance != Some(0) || !self.quorum {
+            return None;
+        }
+        let reason = match self.nodes.len() {
+            1 => "none; a cache needs three cache nodes to survive the loss of one",
+            _ if self.reports().any(|status| status.copies_per_blob == Some(1)) => {
+                "each blob has one replica, so the loss of a cache node loses images"
             }
-            Some(0) if self.quorum && self.nodes.len() > 1 => "; cannot lose another node now".to_owned(),
-            Some(1) if self.quorum => "; can lose 1 more node".to_owned(),
-            Some(n) if self.quorum && n > 1 => format!("; can lose {n} more nodes"),
-            _ => String::new(),
-        }
+            2 => "two cache nodes have no quorum if one fails; a cache needs three",
+            _ => return None,
+        };
+        Some(reason.to_owned())
     }
 
     fn replicas_text(&self) -> String {
         let replicas = self.replicas;
-        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
-        if statuses.any(|status| status.is_counting) {
+        if self.reports().any(|status| status.is_counting) {
             return match replicas.missing_bytes {
                 0 => "being counted".to_owned(),
                 bytes => format!("being counted, at least {} missing", size(bytes)),
@@ -184,10 +254,30 @@ impl ClusterStatus {
         let missing = if n_missing == 0 {
             String::new()
         } else {
-            format!(", not counting {n_missing} of the nodes")
+            format!(
+                ", not counting {} without a response",
+                count(n_missing as u64, "cache node")
+            )
         };
-        format!("{made} of {} made{left}{missing}", replicas.expected)
+        format!("{made} of {} blob replicas exist{left}{missing}", replicas.expected)
     }
+}
+
+fn write_table(f: &mut fmt::Formatter<'_>, table: &Table) -> fmt::Result {
+    writeln!(f)?;
+    table.fmt(f)
+}
+
+/// Writes nothing without lines.
+fn write_section(f: &mut fmt::Formatter<'_>, heading: &str, lines: &[String]) -> fmt::Result {
+    if lines.is_empty() {
+        return Ok(());
+    }
+    writeln!(f, "\n{heading}\n{}", lines.join("\n"))
+}
+
+fn version(status: &NodeStatus) -> &str {
+    status.version.as_deref().unwrap_or("<0.3.0")
 }
 
 impl MemberState {
@@ -240,10 +330,9 @@ impl MemberStatus {
                     .scrub
                     .map_or_else(|| "-".to_owned(), |scrub| format!("{} %", scrub.percent))
             }),
-            cell(&|status| status.version.as_deref().unwrap_or("<0.3.0").to_owned()),
+            cell(&|status| version(status).to_owned()),
             load(&|load| size(load.sent_bytes)),
             load(&sending),
-            self.remarks(),
         ]);
     }
 }
@@ -327,8 +416,8 @@ impl FillStatus {
             None => size(fill.bytes_done),
         };
         table.row([
-            short_digest(&fill.digest).to_owned(),
             fill.repository.clone(),
+            short_digest(&fill.digest).to_owned(),
             self.node.clone(),
             source_name(&fill.source).to_owned(),
             progress,

@@ -95,8 +95,8 @@ fn health(status: &ClusterStatus) -> Span<'static> {
     match status.failure_tolerance {
         _ if status.proxies.as_ref().is_some_and(Proxies::are_down) => format!("{nodes}, no proxy").red().bold(),
         _ if !status.quorum => format!("{nodes}, no quorum").red().bold(),
-        Some(tolerance @ 1..) => format!("{nodes}, can lose {tolerance}").green(),
-        Some(0) => format!("{nodes}, cannot lose one").yellow(),
+        Some(tolerance @ 1..) => format!("{nodes}, {tolerance} may fail").green(),
+        Some(0) => format!("{nodes}, none may fail").yellow(),
         None => nodes.into(),
     }
 }
@@ -142,7 +142,8 @@ fn draw_details(frame: &mut Frame<'_>, area: Rect, details: &ImageDetails, scrol
             );
         }
     }
-    let explanation = format!("{:1$}", details.explanation, usize::from(area.width));
+    let width = usize::from(area.width);
+    let explanation = reports::text::fold_to(&format!("{:#width$}", details.explanation), width);
     lines.extend(explanation.lines().map(Line::from));
     draw_scrolled(frame, area, lines, scroll);
 }

@@ -30,11 +30,12 @@ pub(crate) struct UpArguments {
     /// many as before]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     pub(crate) nodes: Option<u8>,
-    /// Number of cache nodes for a new data directory; an existing cluster keeps its nodes
+    /// Number of cache nodes if the data directory is new; unlike --nodes, it never resizes an existing cache
     #[arg(long, value_name = "NODES", default_value_t = NODES_DEFAULT, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     pub(crate) initial_nodes: u8,
 
-    /// Quota of each cache node in a new data directory, which remembers it; storage.quota_bytes overrides it
+    /// Disk space that each cache node may use, if the data directory is new; the directory remembers it, and the
+    /// setting storage.quota_bytes overrides it
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(proto::settings::QUOTA_BYTES_MIN..=i64::MAX.unsigned_abs()))]
     pub(crate) initial_quota: Option<u64>,
 
@@ -61,8 +62,8 @@ pub(crate) struct UpArguments {
     /// environment
     #[arg(long, value_name = "URL", value_parser = StoreUrlParser)]
     pub(crate) blobs: Option<StoreUrl>,
-    /// TOML file with the sections upstream, freshness, fill, storage, object_store and share; changes of upstream, except
-    /// timeouts, apply within 30 s
+    /// TOML file with the sections upstream, freshness, fill, storage, object_store and share. Changes in the section
+    /// upstream apply within 30 s, except for its timeouts; other changes need a restart
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Write process ids and addresses to this file, as JSON, once pulls work
@@ -71,7 +72,7 @@ pub(crate) struct UpArguments {
     /// Add a small source registry with two sample images
     #[arg(long)]
     pub(crate) demo: bool,
-    /// Decommission nodes although the remaining disks are too small, so that images will be evicted
+    /// Let --nodes decommission cache nodes even if the remaining disks are too small; images are then evicted
     #[arg(long)]
     pub(crate) force: bool,
     /// Do not restart processes that exit

@@ -116,7 +116,7 @@ fn removed_image_gives_back_its_space_but_not_the_layers_of_others() {
     world.cluster.kuik_text(&["pin", &misspelt]).unwrap();
     wait::until(DELETED_WITHIN, "the removal and the failed pin in the list", || {
         let text = String::from_utf8(world.cluster.kuik_text(&["images"])?)?;
-        let has_failed = text.contains(&format!("{misspelt} is desired, but cannot be fetched: "));
+        let has_failed = text.contains(&format!("{misspelt} should be cached, but cannot be fetched: "));
         Ok((has_failed && text.contains(", removed")).then_some(()))
     })
     .unwrap();

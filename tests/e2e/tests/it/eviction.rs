@@ -110,7 +110,7 @@ fn eviction_skips_images_that_their_registry_has_lost_refuses_or_does_not_answer
     assert_eq!(listed(&world), names(&["deleted", "failing", "new", "refused"]));
     wait_status(
         &world,
-        "3 images (45.0 MiB) stay, since their registries have lost them",
+        "3 images (45.0 MiB) do not expire, because their registries have lost them",
     );
     wait_status(&world, "evicts unused only copies if an image in use needs their space");
     let is_counted = || Ok((metric(&world, "irreplaceable_bytes") > 45.0 * 1024.0 * 1024.0).then_some(()));

@@ -6,6 +6,7 @@ mod archives;
 mod backup;
 mod coalesce;
 mod collection;
+mod command_line;
 mod crash;
 mod disk_fails;
 mod disk_full;

@@ -74,6 +74,26 @@ fn this_version_starts_with_the_data_of_the_fourth_release() {
     assert_data_opens(FOURTH_RELEASE);
 }
 
+#[test]
+fn status_shows_the_rollback_window_until_the_upgrade_is_finalized() {
+    let cluster = on(&archives(THIRD_RELEASE)[0]).start().unwrap();
+    let wait_for_window = |is_open: bool| {
+        let shows_it = || {
+            let text = String::from_utf8(cluster.kuik_text(&["status"])?)?;
+            anyhow::ensure!(text.contains("rollback window is open") == is_open, "{text}");
+            Ok(Some(text))
+        };
+        e2e::wait::until(std::time::Duration::from_secs(30), "the status", shows_it).unwrap()
+    };
+    let text = wait_for_window(true);
+    assert!(
+        text.contains("another 14 min") || text.contains("another 15 min"),
+        "{text}"
+    );
+    cluster.kuik_text(&["finalize-upgrade"]).unwrap();
+    wait_for_window(false);
+}
+
 /// The tag has had three images. The first was removed, and the tag was rolled back to the second and pinned.
 #[test]
 fn pin_rollback_and_earlier_versions_of_the_fourth_release_stay() {

@@ -1,6 +1,5 @@
 //! Generates the manual's samples of output from a real cluster.
 
-use std::collections::BTreeSet;
 use std::thread::sleep;
 
 use e2e::wait;
@@ -20,7 +19,7 @@ fn reference_page_has_the_output_of_a_cluster() {
         world.wait_served(version);
     }
     let mut sections = vec![
-        section(&world, "A healthy cache", &["status"], "12 of 12 made"),
+        section(&world, "A healthy cache", &["status"], "12 of 12 blob"),
         section(&world, "The images", &["images"], "complete"),
         section(&world, "One image", &["explain", IMAGE], IMAGE),
         section(&world, "The history of a tag", &["history", IMAGE], "replaced"),
@@ -40,7 +39,7 @@ fn reference_page_has_the_output_of_a_cluster() {
         &world,
         "A cache node and a registry are down",
         &["status"],
-        "registry.test",
+        "8 of 8 blob replicas exist, not",
     ));
 
     world.restart_source();
@@ -51,22 +50,26 @@ fn reference_page_has_the_output_of_a_cluster() {
         &["check", IMAGE],
         "1 gone",
     ));
-    reference::assert_alike("docs/reference/output.md", &sections.join("\n"), columns);
+    reference::assert_alike("docs/reference/output.md", &sections.join("\n"), essence);
 }
 
 /// Runs a command until its output has the `expected` text.
 fn section(world: &World, title: &str, arguments: &[&str], expected: &str) -> String {
     let run = || {
-        let output = String::from_utf8(world.cluster.kuik_output(arguments)?.stdout)?;
+        let output = String::from_utf8(world.cluster.kuik_within(80, arguments)?.stdout)?;
         anyhow::ensure!(output.contains(expected), "{output}");
         Ok(Some(output))
     };
     let output = wait::until(RECOVERY_MAX, title, run).unwrap();
+    // The result of a change is a message, which the terminal wraps.
+    let is_report = arguments[0] != "rollback";
+    assert!(!is_report || output.lines().all(|line| line.len() <= 80), "{output}");
     format!("## {title}\n```console\n$ kuik {}\n{output}```\n", arguments.join(" "))
 }
 
-/// Returns the headings of all tables. Their rows differ between runs.
-fn columns(page: &str) -> BTreeSet<String> {
-    let is_heading = |word: &&str| word.len() > 1 && word.chars().all(|letter| letter.is_ascii_uppercase());
-    page.split_whitespace().filter(is_heading).map(str::to_owned).collect()
+/// Also leaves out which node has downloaded a blob first, and so which node has which replica.
+fn essence(page: &str) -> Vec<String> {
+    let page = page.replace("source registry  replica", "node-0  replica");
+    let without_digits = |word: &String| word.replace(|letter: char| letter.is_ascii_digit(), "");
+    reference::essence(&page).iter().map(without_digits).collect()
 }

@@ -1,5 +1,6 @@
 //! The shared port of `kuik up`, and `--admin`.
 
+mod certificate;
 mod children;
 
 use std::process::Command;

@@ -85,7 +85,7 @@ fn image_is_cached_if_its_blobs_are_on_several_nodes() {
 fn image_is_not_cached_if_the_only_node_with_a_blob_is_unreachable() {
     let explained = explain(&[node("node-0", true, false), unreachable("node-1")], "linux/amd64");
     assert!(!explained.cached);
-    assert_eq!(explained.reason, "1 of 2 blobs are held by no node that answers");
+    assert_eq!(explained.reason, "1 of 2 blobs are on no reachable cache node");
     assert_eq!(explained.unreachable, ["node-1"]);
 }
 
@@ -108,7 +108,10 @@ fn image_is_not_cached_if_its_blobs_are_unknown() {
     report_of(&mut only).manifests[1].blobs.clear();
     let explained = explain(&[only], "linux/amd64");
     assert!(!explained.cached);
-    assert_eq!(explained.reason, "no node that answers lists the blobs of a manifest");
+    assert_eq!(
+        explained.reason,
+        "no reachable cache node lists the blobs of a manifest"
+    );
 }
 
 #[test]
@@ -155,7 +158,7 @@ fn unknown_image_is_not_cached() {
     };
     let explained = explain(&[unknown, unreachable("node-1")], "linux/amd64");
     assert!(!explained.cached);
-    assert_eq!(explained.reason, "no node that answers knows it");
+    assert_eq!(explained.reason, "the cache does not know this image");
     assert_eq!(explained.unreachable, ["node-1"]);
     assert_eq!(explained.image, "docker.io/library/nginx:1");
 }
@@ -187,7 +190,7 @@ fn latest_check_with_the_source_is_shown() {
     report_of(&mut other).checked_at_ms = Some(1000);
     report_of(&mut other).stale = true;
     let text = explain(&[owner.clone(), other.clone()], "linux/amd64").to_string();
-    assert!(text.contains("checked  with its source 0 s ago\n"), "{text}");
+    assert!(text.contains("checked  with its source registry 0 s ago\n"), "{text}");
     report_of(&mut owner).source_digest = Some("sha256:newer".to_owned());
     let explained = explain(&[owner, other], "linux/amd64");
     assert_eq!(explained.source_digest.as_deref(), Some("sha256:newer"));
@@ -263,9 +266,9 @@ fn text_has_one_name_for_a_node_and_fits_a_terminal() {
         report.manifests[1].blobs[1].reason = Some("disk too small, ".repeat(9));
         pod
     });
-    let text = explain(&pods, "linux/amd64").to_string();
+    let text = crate::text::fold(&explain(&pods, "linux/amd64").to_string());
     assert!(text.contains("node-4") && !text.contains("registry-4"), "{text}");
-    assert!(text.lines().all(|line| line.len() <= 120), "{text}");
+    assert!(text.lines().all(|line| line.len() <= 80), "{text}");
 }
 
 #[test]
