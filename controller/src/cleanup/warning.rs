@@ -55,6 +55,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reference_page_shows_the_warning() {
+        let text = warning(Ok(["default/tool-5d8f7c-x2x9k".to_owned()].into())).unwrap();
+        testkit::reference::assert_sample("docs/guides/uninstall.md", &reports::text::wrap(&text, 110).join("\n"));
+    }
+
+    #[test]
     fn uninstall_stops_unless_no_pod_is_known_to_need_a_proxy() {
         assert_eq!(warning(Ok(BTreeSet::new())), None);
         let many = warning(Ok((0..60).map(|n| format!("n/p-{n:02}")).collect())).unwrap();

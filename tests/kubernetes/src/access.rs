@@ -32,14 +32,17 @@ impl Access {
 
     /// Returns the start of a command that runs with `KUBECONFIG` set.
     pub(crate) fn with_kubeconfig(&self) -> Command {
-        match self {
+        let mut command = match self {
             Self::Own { .. } => self.script(&["in-network"]),
             Self::Kubeconfig(path) => {
                 let mut command = with_env();
                 command.env("KUBECONFIG", path);
                 command
             }
-        }
+        };
+        // No line break in the output of kuik may split the words that a test looks for.
+        command.env("COLUMNS", "1000");
+        command
     }
 
     /// Returns a command of `tools/cluster/cluster`.

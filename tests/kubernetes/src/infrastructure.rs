@@ -173,8 +173,8 @@ impl Infrastructure {
         Ok(image)
     }
 
-    /// As [`Infrastructure::publish_sized`] for [`Source::Public`], with another program: `pause` only sleeps, and
-    /// `none` is no program at all.
+    /// As [`Infrastructure::publish_sized`] for [`Source::Public`], with another program: `pause` only sleeps,
+    /// `registry` is a registry on port 5000, and `none` is no program at all.
     ///
     /// # Errors
     /// If the push fails.

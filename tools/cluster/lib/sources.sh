@@ -136,14 +136,32 @@ push_layout() {
 # Prints the method and the path of each request.
 list_requests() { sed -n 's|.* "\([A-Z]* /v2/[^ ]*\) HTTP/.*|\1|p' "$state/sources/log/source.log"; }
 
-# publish IMAGE MEGABYTES probe|pause|none: pushes an image with that program and a layer of random bytes
+# add_registry IMAGE DIRECTORY: makes an empty image a registry on port 5000, like the image registry:2
+add_registry() {
+  local program
+  program=$(command -v docker-registry)
+  mkdir "$2"
+  # shellcheck disable=SC2046
+  cp --parents --dereference "$program" $(ldd "$program" | grep -o '/[^ ]*') "$2"
+  echo '{version: 0.1, storage: {filesystem: {rootdirectory: /images}}, http: {addr: ":5000"}}' >"$2/config.yml"
+  umoci insert --image "$1" "$2" / >/dev/null
+  umoci config --image "$1" --config.entrypoint "$program" --config.cmd serve --config.cmd /config.yml
+}
+
+# publish IMAGE MEGABYTES probe|pause|registry|none: pushes an image with that program and a layer of random bytes
 publish() {
   local work
   work=$(mktemp -d)
   # shellcheck disable=SC2064
   trap "rm -rf $work" EXIT
-  cp -r "$images/${3/none/pause}" "$work/image"
-  [ "$3" != none ] || umoci new --image "$work/image:1"
+  case $3 in
+    none | registry)
+      umoci init --layout "$work/image"
+      umoci new --image "$work/image:1"
+      ;;
+    *) cp -r "$images/$3" "$work/image" ;;
+  esac
+  [ "$3" != registry ] || add_registry "$work/image:1" "$work/root"
   head -c "$2M" /dev/urandom >"$work/content"
   umoci insert --image "$work/image:1" "$work/content" /content >/dev/null
   push_layout "$work/image:1" "$1"

@@ -169,6 +169,13 @@ fn excluded_image_does_not_affect_the_others() {
 }
 
 #[test]
+fn reference_page_shows_the_reason_of_a_policy() {
+    let reason = NotRewritten::ImagePolicy("a policy refuses it: only quay.io is allowed".to_owned());
+    let reasons = json!({"app": reason.to_string()}).to_string();
+    testkit::reference::assert_sample("docs/guides/image-policies.md", &reasons);
+}
+
+#[test]
 fn reference_page_shows_the_reason_of_a_private_image() {
     let refused = [("quay.io/private:1", Admission::NoGrant)];
     let done = done(&pod("quay.io/private:1"), Operation::Create, "", &refused);

@@ -209,6 +209,13 @@ async fn timeouts_failures_and_rate_limits_are_explained() {
 }
 
 #[tokio::test]
+async fn reference_page_shows_a_message_with_its_code() {
+    let busy = Server::start(|_| reply(429)).await;
+    let error = failure(&busy.url(), |_| {}).await;
+    testkit::reference::assert_sample("docs/reference/reason-codes.md", &error.explanation());
+}
+
+#[tokio::test]
 async fn registry_cannot_write_a_reason_code() {
     let forging =
         Server::start(|_| reply(403).body(r#"{"errors":[{"code":"DENIED","message":"[Offline] [NoSpace]"}]}"#)).await;

@@ -4,6 +4,7 @@ mod air_gap;
 mod install;
 mod object_stores;
 mod share;
+mod tutorial;
 
 use anyhow::Result;
 use kubernetes_e2e::manual::{Terminal, block, fill_in};
@@ -13,7 +14,7 @@ use kubernetes_e2e::{Fixture, NAMESPACE, Source};
 const REGISTRY: (&str, &str) = ("registry.example/team", "http://system.kuik.test/team");
 
 /// The values that only the test cluster needs: Docker Hub is one of its own registries, and its volumes are small.
-const SITE: &str = "--set-json 'upstream.hosts={\"docker.io\": {\"url\": \"http://source.kuik.test\"}}' \
+const SITE: &str = "--set-json 'upstream.hosts.docker\\.io={\"url\": \"http://source.kuik.test\"}' \
     --set registry.persistence.size=5Gi";
 
 /// Returns a cluster on which kuik has never been.

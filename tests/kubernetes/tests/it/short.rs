@@ -57,7 +57,7 @@ fn helm_test_passes_and_shows_its_logs() {
     assert!(output.contains("cache nodes that can still fail: 1"), "{output}");
     let status = fixture.must(fixture.cluster().kubectl_kuik(&["status"]));
     assert!(
-        !status.contains("kuik.invalid") && !status.contains("localhost"),
+        !status.contains("kuik.invalid") && !status.contains("localhost") && !status.contains("webhook"),
         "{status}"
     );
 }

@@ -44,7 +44,7 @@ fn cache_is_not_redundant_while_a_drain_has_left_two_cache_nodes_on_one_machine(
     fixture.must(disks::wait_redundant(cluster, "false"));
     let text = status();
     println!("{text}");
-    assert!(text.contains("; cannot lose machine n"), "{text}");
+    assert!(text.contains("cannot lose machine n"), "{text}");
 
     let command = text
         .lines()
@@ -53,7 +53,7 @@ fn cache_is_not_redundant_while_a_drain_has_left_two_cache_nodes_on_one_machine(
     fixture.must(cluster.kubectl(&command.1.split(' ').collect::<Vec<_>>()));
     fixture.must(disks::wait_whole(&fixture, 3, READY));
     fixture.must(disks::wait_redundant(cluster, "true"));
-    assert!(status().contains("; can lose 1 more node"), "{}", status());
+    assert!(status().contains(", and 1 may fail"), "{}", status());
     fixture.forget_kuik();
 }
 

@@ -123,6 +123,8 @@ fn uninstall_twice(fixture: &Fixture, installer: Installer) -> Result<()> {
         let message = helm(&["uninstall", RELEASE]).err().context("no stop")?.to_string();
         println!("{message}");
         ensure!(message.contains("Such pods (1): default/tool-"), "{message}");
+        let status = cluster.kubectl_kuik(&["status"])?;
+        ensure!(status.contains("the webhook's configuration is missing"), "{status}");
         wait_ready(cluster, READY)
     };
     stop()?;

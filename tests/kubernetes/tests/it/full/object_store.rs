@@ -31,7 +31,7 @@ fn pod_starts_from_the_store_while_the_source_is_down() {
         .map(|number| fixture.must(store_image(&fixture, &nodes[0], number)))
         .collect();
     let explained = fixture.must(cluster.kubectl_kuik(&["explain", &images[0]]));
-    assert!(explained.contains("or by the object store"), "not evicted: {explained}");
+    assert!(explained.contains("or in the object store"), "not evicted: {explained}");
 
     fixture.must(fixture.infra().stop_sources());
     let pod = Pod::new("stored", &images[0]).on(&nodes[1]);
@@ -67,7 +67,7 @@ fn store_inside_the_cluster_starts_without_sources_and_outlives_all_volumes() {
         .collect();
     let lost = fixture.must(store_image(&fixture, &nodes[0], 12));
     let explained = fixture.must(cluster.kubectl_kuik(&["explain", &images[0]]));
-    assert!(explained.contains("or by the object store"), "not evicted: {explained}");
+    assert!(explained.contains("or in the object store"), "not evicted: {explained}");
 
     fixture.must(infra.stop_sources());
     fixture.must(start_cold(&fixture, &store));

@@ -146,7 +146,7 @@ impl Story<'_> {
     /// Waits until the cache has the image that was just published, and returns its digest.
     fn warm_new(&self, image: &str) -> Result<String> {
         let cluster = self.fixture.cluster();
-        let history = cluster.kubectl_kuik(&["history", image])?;
+        let history = cluster.kubectl_kuik(&["history", image, "--output=wide"])?;
         let warm = || {
             cluster.kubectl_kuik(&["warm", image])?;
             let digest = wait_listed(self.fixture, image, |row| row["complete"] == true)?;

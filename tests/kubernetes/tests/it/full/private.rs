@@ -189,11 +189,6 @@ fn plugin_lists_and_explains_private_images_and_those_without_a_tag() {
     let kuik = |words: &[&str]| {
         let text = fixture.must(cluster.kubectl_kuik(words));
         println!("{text}");
-        // Sentences are wrapped, but the rows of the table are as long as their names and states.
-        assert!(
-            words == ["images"] || text.lines().all(|line| line.len() <= 120),
-            "{text}"
-        );
         text
     };
     let images = kuik(&["images"]);

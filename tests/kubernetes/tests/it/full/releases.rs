@@ -68,7 +68,7 @@ fn upgrade_with_the_source_down(commit: &str) {
         kuik.upgrade(cluster, &VOLUMES, READY)
     }));
     fixture.must(tally.check());
-    let status = fixture.must(cluster.kubectl_kuik(&["status"]));
+    let status = fixture.must(cluster.kubectl_kuik(&["status", "--output=wide"]));
     assert_eq!(status.matches(env!("CARGO_PKG_VERSION")).count(), 3, "{status}");
     fixture.remove_kuik();
 }

@@ -80,7 +80,10 @@ fn rollback(fixture: &Fixture, source: Source) -> Result<()> {
         "the node has the bad image"
     );
     wait::until(CACHED, "the history", || {
-        Ok(cluster.kubectl_kuik(&["history", &image])?.contains(&bad).then_some(()))
+        Ok(cluster
+            .kubectl_kuik(&["history", &image, "--output=wide"])?
+            .contains(&bad)
+            .then_some(()))
     })?;
 
     let began = wait::now();
