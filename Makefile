@@ -78,10 +78,15 @@ fuzz: ## Fuzzes each parser of foreign bytes for five minutes (options: ARGS="SE
 
 # The benchmarks of rollouts need only three programs, and their own clients are too slow to gain from optimisation.
 IS_ROLLOUT = $(filter swarm scale,$(ARGS))
-bench: ## Benchmarks kuik against other registries and nginx
+bench: ## Benchmarks kuik against other registries and nginx (ARGS=readme only draws the README's plot)
+ifeq ($(ARGS),readme)
+	@tools/setup build
+	@$(ENV) cargo run --locked --bin bench -- readme
+else
 	@tools/setup bench
 	@tools/build-programs $(OPTIMISED) $(if $(filter controller,$(ARGS)),,kuik cache-node proxy)
 	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked $(if $(IS_ROLLOUT),,--release --package bench) --bin bench -- $(ARGS)
+endif
 
 chaos: ## Injects random faults into a cluster while clients pull; needs root (options: ARGS="--seed N --duration 1h")
 	@tools/setup chaos

@@ -23,6 +23,7 @@ mod nginx;
 mod planning;
 mod plot;
 mod rate;
+mod readme;
 mod report;
 mod runtime_pulls;
 mod scale;
@@ -79,6 +80,8 @@ enum Command {
     Metadata(metadata::Plan),
     /// Benchmark the planning of an eviction among 100,000 images against 10,000
     Planning,
+    /// Draw the README's plot from the figures in the manual, without measuring
+    Readme,
     /// Benchmark 1 to 9 cache nodes on capped links, and a storm of first pulls; needs root
     Scale(scale::Plan),
     /// Benchmark a cache node with a million tags against one with a thousand
@@ -112,6 +115,7 @@ fn main() -> Result<()> {
         }
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
         Some(Command::Planning) => return report(&planning::run()?, Path::new("bench-planning.json")),
+        Some(Command::Readme) => return write_plot(&readme::svg()?, &readme::path()),
         Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
         Some(Command::Store(plan)) => return report(&store::run(plan)?, Path::new("bench-store.json")),
         Some(Command::Scale(_) | Command::Swarm(_)) if !e2e::isolation::is_inside() => return swarm::run_isolated(),

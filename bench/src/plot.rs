@@ -29,17 +29,23 @@ pub(crate) fn svg(report: &Report) -> String {
 
 /// Draws charts below a heading, which includes `remark`.
 pub(crate) fn of_panels(remark: &str, panels: &[Panel]) -> String {
+    let heading = format!("{}. {remark}Bars are medians, and dots are rounds.", Machine::this());
+    in_rows(&heading, panels, PANELS_PER_ROW)
+}
+
+/// Draws charts below a heading, with `n_columns` of them side by side.
+pub(crate) fn in_rows(heading: &str, panels: &[Panel], n_columns: usize) -> String {
     let (mut top, mut drawn) = (2 * ROW_HEIGHT, Vec::new());
-    for row in panels.chunks(PANELS_PER_ROW) {
+    for row in panels.chunks(n_columns) {
         let columns = row.iter().enumerate();
         drawn.extend(columns.map(|(column, panel)| draw(panel, column * PANEL_WIDTH + 10, top)));
         top += (row[0].bars.len() + 2) * ROW_HEIGHT;
     }
     let markup = html! {
-        svg xmlns="http://www.w3.org/2000/svg" width=(PANELS_PER_ROW * PANEL_WIDTH) height=(top)
+        svg xmlns="http://www.w3.org/2000/svg" width=(n_columns * PANEL_WIDTH) height=(top)
             font-family="sans-serif" font-size="13" {
             rect width="100%" height="100%" fill="white" {}
-            text x="10" y=(ROW_HEIGHT) { (Machine::this()) ". " (remark) "Bars are medians, and dots are rounds." }
+            text x="10" y=(ROW_HEIGHT) { (heading) }
             @for panel in drawn { (panel) }
         }
     };
@@ -115,8 +121,10 @@ fn draw(panel: &Panel, left: usize, top: usize) -> Markup {
                     text x="-6" y="14" text-anchor="end" { (name) }
                     rect y="2" height="16" width=(format!("{:.1}", median(rounds) * scale))
                         fill=(if name.starts_with("kuik") { "#6ea8dc" } else { "#c4c4c4" }) {}
-                    @for value in rounds { circle cx=(format!("{:.1}", value * scale)) cy="10" r="1.5" {} }
-                    text x=(BAR_WIDTH_MAX + 8.0) y="14" { (format!("{:.2}", median(rounds))) }
+                    @if rounds.len() > 1 {
+                        @for value in rounds { circle cx=(format!("{:.1}", value * scale)) cy="10" r="1.5" {} }
+                    }
+                    text x=(BAR_WIDTH_MAX + 8.0) y="14" { ((median(rounds) * 100.0).round() / 100.0) }
                 }
             }
         }
