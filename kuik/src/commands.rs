@@ -141,7 +141,7 @@ pub(crate) enum Command {
     /// image, the command exits with 3.
     ///
     /// With a pattern or --all, the command lists what would go and asks first. It removes only the matching images
-    /// that their registries still provide, so that nothing is lost by accident.
+    /// that their registries still provide. The earlier versions of a tag go with the tag, and are not checked.
     Remove(remove::RemoveArguments),
     #[command(flatten)]
     Shared(SharedCommand),

@@ -46,7 +46,8 @@ export async function fetchOutage() {
     const kind = kindOf(source);
     return kind ? [{ source, kind }] : [];
   });
-  return { troubles: troubles.filter(matters), total: traffic.total, recentlyFailed: recent("failed") };
+  const { total, not_counted: notCounted } = traffic;
+  return { troubles: troubles.filter(matters), total, notCounted, recentlyFailed: recent("failed") };
 }
 
 /**
@@ -71,6 +72,7 @@ export function showOutage(outage) {
     "p",
     null,
     `In the last ${PERIODS[PERIOD]}, the cache rescued ${count(stale, "pull")} in total, and ${count(failed, "request")} failed. `,
+    outage.notCounted.length > 0 && `The counts lack those of ${some(outage.notCounted)}. `,
     h("a", { href: link("sources", { period: PERIOD }) }, "See which"),
   );
   update(details, h("div", null, counts, explanation(troubles)));

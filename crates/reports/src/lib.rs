@@ -7,6 +7,7 @@
 //! | module | document |
 //! |---|---|
 //! | [`status`] | the nodes, the quorum, the replicas and the object store |
+//! | [`overview`] | the status with a summary of the images and the registries, for people |
 //! | [`images`] | all images, each with its outlook if its source registry failed now |
 //! | [`explain`] | one image, and where its blobs are |
 //! | [`tags`] | the history of a tag, and the changes that freeze it |
@@ -28,6 +29,7 @@ pub mod explain;
 pub mod images;
 pub mod monitor;
 mod outlook;
+pub mod overview;
 mod platform;
 pub mod prefetches;
 pub mod preflight;

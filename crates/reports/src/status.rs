@@ -4,7 +4,6 @@
 mod backlog;
 mod jobs;
 mod object_store;
-mod overview;
 mod proxies;
 mod stopping;
 mod summary;
@@ -24,9 +23,10 @@ use crate::answer::{Answer, is_latest_epoch};
 use crate::text::Environment;
 pub use backlog::Backlog;
 pub use object_store::text as object_store_text;
-pub use overview::Overview;
 pub use proxies::Proxies;
 pub use stopping::MayStop;
+pub(crate) use summary::cache as summary;
+pub(crate) use view::Fact;
 pub use view::role as role_name;
 
 /// The merged status of the cluster. The JSON output has the same fields, which must stay stable.

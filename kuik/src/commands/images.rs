@@ -11,8 +11,8 @@ use crate::target::query::{self, RunningCluster};
 
 #[derive(Debug, Args)]
 pub(crate) struct ImagesArguments {
-    /// List only images whose name contains all these words; a word may also be the first eight or more characters of a
-    /// digest
+    /// List only images whose name contains all these words. A word may also be a pattern such as 'nginx:1.*', or the
+    /// first eight or more characters of a digest
     #[arg(value_name = "WORD")]
     words: Vec<String>,
     /// List only images of this source registry, such as docker.io

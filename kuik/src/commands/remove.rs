@@ -10,9 +10,10 @@ use admin_commands::{Images, parse_name};
 use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
-use oci::{ImageReference, matches_glob};
-use proto::report::{SourceCheck, Verdict};
+use oci::ImageReference;
+use proto::report::Verdict;
 use reports::images::{self, Catalog, IMAGES_MAX, ImageRow};
+use reports::proxy_name::without_proxy;
 use reports::text::count;
 
 use super::check;
@@ -48,6 +49,7 @@ enum Selector {
 
 /// What the patterns select, besides the images that are named.
 struct Plan<'catalog> {
+    catalog: &'catalog Catalog,
     named: Vec<ImageReference>,
     going: Vec<&'catalog ImageRow>,
     /// The matches that are in use, pinned or frozen.
@@ -68,12 +70,16 @@ pub(crate) async fn run(arguments: RemoveArguments) -> Result<Ended, Failure> {
     }
     let target = arguments.cluster;
     if patterns.is_empty() && !arguments.dry_run {
+        warn_of_outages(&target, &named).await;
         return pin_and_remove::run(Change::Remove, Images { images: named, target }).await;
     }
     let running = RunningCluster::find(&target).await.map_err(Failure::failed)?;
     let catalog = list(&running).await?;
-    let mut plan = Plan::new(&catalog, named, &patterns);
-    plan.keep_unconfirmed(&check::ask_registries(&running, &target, &plan.matches()).await?);
+    let named = named
+        .into_iter()
+        .map(|image| without_proxy(image, running.nodes().proxy()));
+    let mut plan = Plan::new(&catalog, named.collect(), &patterns);
+    plan.keep_unconfirmed(&provided(&running, &target, &plan).await?);
     let done = query::print_text(&plan, Output::Text)?;
     let images = [plan.matches(), plan.named].concat();
     if images.is_empty() || arguments.dry_run {
@@ -83,6 +89,30 @@ pub(crate) async fn run(arguments: RemoveArguments) -> Result<Ended, Failure> {
         console::confirm(&format!("Remove {}?", count(images.len() as u64, "image")))?;
     }
     pin_and_remove::run(Change::Remove, Images { images, target }).await
+}
+
+/// Warns if the registry of an image fails now. The removal does not depend on this.
+async fn warn_of_outages(target: &ClusterArguments, images: &[ImageReference]) {
+    let Ok(running) = RunningCluster::find(target).await else {
+        return;
+    };
+    let Ok(answers) = running.ask("/status").await else {
+        return;
+    };
+    let failures = reports::status::source_failures(&answers).into_iter();
+    let down = BTreeSet::from_iter(
+        failures
+            .filter(|failure| failure.repository.is_none())
+            .map(|failure| failure.registry),
+    );
+    for host in down
+        .iter()
+        .filter(|host| images.iter().any(|image| image.repository.host.as_str() == *host))
+    {
+        Console::new().note(&format!(
+            "warning: {host} fails now, so its images cannot be fetched again; to keep a removed image, pull it or run kuik pin"
+        ));
+    }
 }
 
 async fn list(cluster: &RunningCluster) -> Result<Catalog, Failure> {
@@ -99,6 +129,35 @@ async fn list(cluster: &RunningCluster) -> Result<Catalog, Failure> {
     Ok(catalog)
 }
 
+/// Returns the names of the matches that their registries could supply again.
+async fn provided(
+    running: &RunningCluster,
+    target: &ClusterArguments,
+    plan: &Plan<'_>,
+) -> Result<BTreeSet<String>, Failure> {
+    let available = async |images: &[ImageReference]| {
+        let checks = check::ask_registries(running, target, images).await?;
+        let (own, others): (Vec<_>, Vec<_>) = checks
+            .into_iter()
+            .partition(|check| check.verdict == Verdict::Available);
+        Ok::<_, Failure>((BTreeSet::from_iter(own.into_iter().map(|check| check.image)), others))
+    };
+    let (mut provided, others) = available(&plan.matches()).await?;
+    // A registry may delete a build as soon as its tag has moved, so the cached build needs a check of its own.
+    let moved = others.iter().filter(|check| check.verdict == Verdict::Moved);
+    let moved: BTreeSet<&String> = moved.map(|check| &check.image).collect();
+    let rows = || plan.going.iter().filter(|row| moved.contains(&row.name));
+    let build = |row: &&ImageRow| format!("{}@{}", row.image.repository, row.image.digest);
+    let builds = Vec::from_iter(rows().filter_map(|row| build(row).parse().ok()));
+    let (builds, _) = available(&builds).await?;
+    provided.extend(
+        rows()
+            .filter(|row| builds.contains(&build(row)))
+            .map(|row| row.name.clone()),
+    );
+    Ok(provided)
+}
+
 impl Selector {
     fn parse(text: &str) -> Result<Self, String> {
         if text.contains('*') {
@@ -113,11 +172,12 @@ impl<'catalog> Plan<'catalog> {
         // Signatures go with their image.
         let rows = || catalog.rows.iter().filter(|row| !row.attached && !row.image.removed);
         let names: Vec<String> = named.iter().map(ImageReference::canonical).collect();
-        let is_selected = |row: &&ImageRow| patterns.iter().any(|pattern| is_match(pattern, row));
+        let is_selected = |row: &&ImageRow| patterns.iter().any(|pattern| row.matches_pattern(pattern));
         let selected = rows().filter(is_selected).filter(|row| !names.contains(&row.name));
-        let (wanted, going) = selected.partition(|row| row.image.pinned || row.image.frozen || row.pods > Some(0));
-        let is_unmatched = |pattern: &&String| !rows().any(|row| is_match(pattern, row));
+        let (wanted, going) = selected.partition(|row| is_wanted(row));
+        let is_unmatched = |pattern: &&String| !rows().any(|row| row.matches_pattern(pattern));
         Self {
+            catalog,
             named,
             going,
             wanted,
@@ -131,21 +191,15 @@ impl<'catalog> Plan<'catalog> {
         self.going.iter().filter_map(|row| row.name.parse().ok()).collect()
     }
 
-    fn keep_unconfirmed(&mut self, checks: &[SourceCheck]) {
-        let is_provided = |check: &&SourceCheck| matches!(check.verdict, Verdict::Available | Verdict::Moved);
-        let provided: BTreeSet<&String> = checks.iter().filter(is_provided).map(|check| &check.image).collect();
+    fn keep_unconfirmed(&mut self, provided: &BTreeSet<String>) {
         // Nothing is lost with a CachedImage whose image was never fetched.
         let may_go = |row: &&ImageRow| provided.contains(&row.name) || row.image.digest.is_empty();
         (self.going, self.unconfirmed) = std::mem::take(&mut self.going).into_iter().partition(may_go);
     }
 }
 
-/// A pattern may leave out the tag, and `docker.io/` or `docker.io/library/`, as the name of an image may.
-fn is_match(pattern: &str, row: &ImageRow) -> bool {
-    [&row.name, &row.image.repository].iter().any(|name| {
-        let short = ["", "docker.io/", "docker.io/library/"].map(|prefix| name.strip_prefix(prefix));
-        short.iter().flatten().any(|name| matches_glob(pattern, name))
-    })
+fn is_wanted(row: &ImageRow) -> bool {
+    row.image.pinned || row.image.frozen || row.pods > Some(0)
 }
 
 impl fmt::Display for Plan<'_> {
@@ -153,8 +207,8 @@ impl fmt::Display for Plan<'_> {
         for pattern in &self.unmatched {
             writeln!(f, "No image that is left in the cache matches {pattern}")?;
         }
-        let unconfirmed = "These images stay, because their registries have lost them, refuse them or do not answer. To \
-                           remove such an image for good, name it:";
+        let unconfirmed = "These images stay, because their registries have lost them, refuse them, do not answer or are \
+                           offline. To remove such an image for good, name it:";
         for (heading, rows) in [
             (
                 "These images stay, because they are in use, pinned or frozen:",
@@ -172,12 +226,16 @@ impl fmt::Display for Plan<'_> {
                 writeln!(f)?;
             }
         }
-        for image in &self.named {
-            writeln!(
-                f,
-                "{} would be removed, unless it is in use, pinned or frozen.",
-                image.canonical()
-            )?;
+        for name in self.named.iter().map(ImageReference::canonical) {
+            let fate = match self.catalog.rows.iter().find(|row| row.name == name) {
+                None => "is not in the list of cached images",
+                Some(row) if is_wanted(row) => "stays, because it is in use, pinned or frozen",
+                Some(row) if row.image.only_copy.is_some() || row.image.offline => {
+                    "would be removed, although the cache has the ONLY COPY"
+                }
+                Some(_) => "would be removed",
+            };
+            writeln!(f, "{name} {fate}")?;
         }
         Ok(())
     }

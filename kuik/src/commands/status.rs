@@ -6,7 +6,8 @@ use clap::Args;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::{Ended, Phase, Shutdown};
 use reports::ReportError;
-use reports::status::{ClusterStatus, Overview};
+use reports::overview::Overview;
+use reports::status::ClusterStatus;
 use tokio::time::{Instant, sleep};
 
 use crate::args::{ClusterArguments, Output, QueryArguments, duration};
@@ -77,13 +78,14 @@ async fn ask(arguments: &StatusArguments) -> Result<(ClusterStatus, Option<Overv
     }
     let other_components = async {
         match running.installation() {
-            Some(installation) => components::warnings(&arguments.query.cluster, &installation.namespace).await,
-            None => Vec::new(),
+            Some(installation) => components::check(&arguments.query.cluster, &installation).await,
+            None => components::Problems::default(),
         }
     };
-    let (overview, warnings) = tokio::join!(Overview::fetch(&running), other_components);
+    let (overview, problems) = tokio::join!(Overview::fetch(&running), other_components);
     let mut overview = overview?;
-    overview.status.warnings.extend(warnings);
+    overview.status.warnings.extend(problems.warnings);
+    overview.is_bypassed = problems.is_bypassed;
     add_process_ids(&mut overview.status, &running);
     overview.status.lists_all_jobs = arguments.jobs;
     Ok((overview.status.clone(), Some(overview)))

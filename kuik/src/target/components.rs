@@ -2,37 +2,61 @@
 
 use std::time::Duration;
 
+use proto::mirror::ANNOTATION_ADMIN_PORT;
 use tokio::time::timeout;
 
+use super::installation::Installation;
 use super::kubectl::Kubectl;
 use super::objects::{Object, Workload};
+use super::proxies::find_daemon_set;
 use crate::args::ClusterArguments;
 
 const SELECTOR: &str = "--selector=app.kubernetes.io/part-of=kube-image-keeper";
 const COMPONENT: &str = "app.kubernetes.io/component";
+const WEBHOOK: &str = "webhook";
 /// The status does without these facts if the API server is slow.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Returns a warning for each component that does not work. What the caller may not list is not checked.
-pub(crate) async fn warnings(arguments: &ClusterArguments, namespace: &str) -> Vec<String> {
-    let kubectl = Kubectl::new(arguments).quiet();
+/// What is wrong with these components.
+#[derive(Default)]
+pub(crate) struct Problems {
+    pub(crate) warnings: Vec<String>,
+    /// Whether new pods do not use the cache, because neither the webhook nor a mirror sends them there.
+    pub(crate) is_bypassed: bool,
+}
+
+/// What the caller may not list is not checked.
+pub(crate) async fn check(arguments: &ClusterArguments, installation: &Installation) -> Problems {
+    let (kubectl, namespace) = (Kubectl::new(arguments).quiet(), Some(installation.namespace.as_str()));
     let lists = async {
         tokio::join!(
-            kubectl.list::<Workload>(Some(namespace), &["deployments", SELECTOR]),
-            kubectl.list::<Object>(Some(namespace), &["mutatingwebhookconfigurations", SELECTOR]),
+            kubectl.list::<Workload>(namespace, &["deployments", SELECTOR]),
+            kubectl.list::<Object>(namespace, &["mutatingwebhookconfigurations", SELECTOR]),
         )
     };
     let Ok((deployments, webhooks)) = timeout(TIMEOUT, lists).await else {
-        return Vec::new();
+        return Problems::default();
     };
     let deployments = deployments.unwrap_or_default();
     let mut warnings = Vec::from_iter(deployments.iter().filter_map(without_pods));
-    if webhooks.is_ok_and(|webhooks| webhooks.is_empty()) {
-        let missing = "the webhook's configuration is missing, as during an uninstall, so new pods are not rewritten; to keep \
-                       kuik, run helm rollback or helm upgrade";
+    let is_unregistered = webhooks.is_ok_and(|webhooks| webhooks.is_empty());
+    if is_unregistered {
+        let missing = "the webhook's configuration is missing, as during an uninstall, so the webhook sees no new pods; to \
+                       keep kuik, run helm rollback or helm upgrade";
         warnings.push(missing.to_owned());
     }
-    warnings
+    let is_down =
+        |deployment: &Workload| deployment.metadata.label(COMPONENT) == Some(WEBHOOK) && !deployment.has_ready_pod();
+    let lacks_webhook = is_unregistered || deployments.iter().any(is_down);
+    Problems {
+        warnings,
+        is_bypassed: lacks_webhook && !is_mirror(&kubectl, installation).await,
+    }
+}
+
+async fn is_mirror(kubectl: &Kubectl, installation: &Installation) -> bool {
+    let proxies = timeout(TIMEOUT, find_daemon_set(kubectl, installation)).await;
+    matches!(proxies, Ok(Ok(Some(proxies))) if proxies.metadata.port(ANNOTATION_ADMIN_PORT).is_some())
 }
 
 fn without_pods(deployment: &Workload) -> Option<String> {
@@ -41,7 +65,7 @@ fn without_pods(deployment: &Workload) -> Option<String> {
     }
     let (component, namespace) = (deployment.metadata.label(COMPONENT)?, &deployment.metadata.namespace);
     let problem = match component {
-        "webhook" => "no pod of the webhook is ready, so new pods are not rewritten",
+        WEBHOOK => "no pod of the webhook is ready, so the webhook sees no new pods",
         "controllers" => "no controller is ready, so CachedImages and access to private images are not updated",
         _ => return None,
     };
@@ -65,7 +89,7 @@ mod tests {
         assert!(
             warning("webhook", json!({}))
                 .unwrap()
-                .ends_with("rewritten: kubectl get pods --namespace kuik")
+                .ends_with("new pods: kubectl get pods --namespace kuik")
         );
         assert!(warning("controllers", json!({})).is_some());
     }

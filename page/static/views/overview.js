@@ -53,7 +53,7 @@ export async function overview(parameters, pendingStatus) {
       periodSwitcher("", period, [null, ...Object.keys(PERIODS)]),
     ),
     traffic.not_counted.length > 0 &&
-      h("p.muted", null, `The figures lack ${traffic.not_counted.join(", ")}: down, or of an earlier release.`),
+      h("p.muted", null, `The figures lack ${traffic.not_counted.join(", ")}, which did not report.`),
     figures(traffic, status),
     h(
       "div.pair",

@@ -3,7 +3,7 @@
 use std::cmp::{Ordering, Reverse};
 
 use clap::ValueEnum;
-use oci::{ImageReference, SourceHost};
+use oci::{ImageReference, SourceHost, matches_glob};
 
 use super::{Catalog, ImageRow};
 use crate::proxy_name::from_proxy_path;
@@ -14,7 +14,8 @@ pub(crate) const DIGEST_CHARS_MIN: usize = 8;
 /// Which images to list, and in which order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// Words that must all be part of an image's name, or the start of its digest. Case is ignored.
+    /// Words that must all be part of an image's name, or the start of its digest. Case is ignored. A word with `*` is a
+    /// [pattern](ImageRow::matches_pattern).
     pub search: String,
     /// The host of a source registry.
     pub registry: Option<String>,
@@ -94,7 +95,8 @@ impl Catalog {
         (offset, limit): (usize, usize),
         with_attached: bool,
     ) -> (usize, Vec<&ImageRow>) {
-        let words: Vec<Word> = query.search.split_whitespace().map(Word::new).collect();
+        let (patterns, words): (Vec<&str>, _) = query.search.split_whitespace().partition(|word| word.contains('*'));
+        let words: Vec<Word> = words.into_iter().map(Word::new).collect();
         // A registry may have several names, as Docker Hub does.
         let registry = query
             .registry
@@ -104,6 +106,7 @@ impl Catalog {
             registry.as_ref().is_none_or(|registry| registry == row.registry())
                 && (with_attached || !row.attached)
                 && query.only.iter().all(|filter| filter.matches(row))
+                && patterns.iter().all(|pattern| row.matches_pattern(pattern))
                 && words.iter().all(|word| word.matches(row))
         };
         // The rows are in order of their names, so their positions break ties.
@@ -119,6 +122,17 @@ impl Catalog {
         }
         found.sort_unstable_by(compare);
         (total, found.into_iter().skip(offset).map(|(_, row)| row).collect())
+    }
+}
+
+impl ImageRow {
+    /// Whether the name matches a pattern in which `*` stands for any characters. The pattern may leave out the tag, and
+    /// `docker.io/` or `docker.io/library/`, as the name of an image may.
+    pub fn matches_pattern(&self, pattern: &str) -> bool {
+        [&self.name, &self.image.repository].iter().any(|name| {
+            let short = ["", "docker.io/", "docker.io/library/"].map(|prefix| name.strip_prefix(prefix));
+            short.iter().flatten().any(|name| matches_glob(pattern, name))
+        })
     }
 }
 

@@ -1,18 +1,10 @@
-//! The first three lines of `kuik status`, which answer the question "am I protected?". Pure.
-//!
-//! Each line fits 80 columns with its label, unless its numbers are very large.
+//! The first line of `kuik status`. Pure.
 
-use super::{ClusterStatus, Proxies};
-use crate::images::Catalog;
-use crate::sources::{self, Source, SourceState};
+use super::{ClusterStatus, MemberState, Proxies};
 use crate::text::count;
-use crate::traffic::ClusterTraffic;
 
-/// A registry with a longer name is only counted. The lines below the table name it.
-const HOST_CHARS_MAX: usize = 18;
-
-/// Says whether the cache works, and how many cache nodes it can lose.
-pub(super) fn cache(status: &ClusterStatus) -> String {
+/// Says whether the cache works, and how many cache nodes it can lose. If it `is_bypassed`, new pods do not use it.
+pub(crate) fn cache(status: &ClusterStatus, is_bypassed: bool) -> String {
     let n_up = status.nodes.iter().filter(|node| node.status.is_some()).count();
     let n_nodes = status.nodes.len();
     let up = match n_up {
@@ -31,7 +23,10 @@ pub(super) fn cache(status: &ClusterStatus) -> String {
         Some(n_spare @ 1..) => format!(", and {n_spare} may fail"),
         _ => String::new(),
     };
+    let are_nodes_ok = status.nodes.iter().all(|node| node.state == MemberState::Ok);
     let state = match status.failure_tolerance {
+        _ if is_bypassed => "BYPASSED",
+        _ if are_nodes_ok && matches!(status.proxies, Some(Proxies::Unknown { .. })) => "proxies unknown",
         _ if status.is_degraded() => "degraded",
         Some(0) if n_nodes > 1 => "at risk",
         _ => "healthy",
@@ -39,64 +34,5 @@ pub(super) fn cache(status: &ClusterStatus) -> String {
     match status.warnings.len() as u64 {
         0 => format!("{state}; {up}{spare}"),
         n_warnings => format!("{state} ({}); {up}{spare}", count(n_warnings, "warning")),
-    }
-}
-
-/// Says how many images are cached, and whether pods would get them while their registries are down.
-pub(super) fn images(catalog: Option<&Catalog>, proxies: Option<&Proxies>) -> String {
-    let Some(catalog) = catalog else {
-        return "unknown, because no cache node has listed them in time".to_owned();
-    };
-    let (tally, is_partial) = (catalog.tally(), catalog.is_truncated || catalog.without_private);
-    let n_cached = catalog
-        .rows
-        .iter()
-        .filter(|row| row.image.complete && !row.attached)
-        .count();
-    let outlook = match tally.at_risk() {
-        n_at_risk @ 1.. => format!("in a registry outage, {} would fail", count(n_at_risk, "image")),
-        0 if is_partial => "not all images could be listed".to_owned(),
-        0 if tally.images == 0 => return "none is cached yet; an image is cached at its first pull".to_owned(),
-        0 if tally.unknown > 0 => format!("in a registry outage, {} might fail", count(tally.unknown, "image")),
-        0 if proxies.and_then(Proxies::caveat).is_some() => "in a registry outage, some pulls might fail".to_owned(),
-        0 if tally.older > 0 => format!("a registry outage would give {} an older version", tally.older),
-        0 if n_cached == 1 => "it would survive a registry outage".to_owned(),
-        0 => "all would survive a registry outage".to_owned(),
-    };
-    let at_least = if is_partial { "at least " } else { "" };
-    format!("{at_least}{n_cached} cached; {outlook}")
-}
-
-/// Says which source registries fail, and how the pulls of the last hour have fared.
-pub(super) fn registries(status: &ClusterStatus, traffic: &ClusterTraffic) -> String {
-    let all = sources::list(status, traffic, &Catalog::default());
-    let down: Vec<&Source> = all
-        .iter()
-        .filter(|source| source.state <= SourceState::Failing)
-        .collect();
-    let state = match down[..] {
-        [] => match status.sources.len() {
-            0 => "no known failure".to_owned(),
-            1 => "1 repository fails".to_owned(),
-            n_failing => format!("{n_failing} repositories fail"),
-        },
-        [source] => {
-            let is_short = source.registry.len() <= HOST_CHARS_MAX;
-            let name = if is_short { &source.registry } else { "1 registry" };
-            let verb = if source.state == SourceState::RateLimited {
-                "is limiting"
-            } else {
-                "fails"
-            };
-            format!("{name} {verb}")
-        }
-        _ => format!("{} registries fail", down.len()),
-    };
-    match (traffic.total.stale, traffic.total.failed) {
-        (0, 0) => state,
-        (n_rescued, n_failed) => format!(
-            "{state}; last hour: {} rescued, {n_failed} failed",
-            count(n_rescued, "pull")
-        ),
     }
 }

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use proto::report::{Load, LostVolume, NO_QUORUM, NodeStatus, Role};
 
-use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, Overview, jobs, object_store, summary};
-use crate::images::{Catalog, Tally};
+use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, jobs, object_store, summary};
 use crate::text::{RECOVER_ADVICE, Table, advice, age, count, failure, short_digest, size, source_name};
 
 /// Hundreds of fills would push the nodes off the screen.
@@ -32,53 +31,22 @@ const NODE_COLUMNS: [&str; 14] = [
 const WIDE_NODE_COLUMNS: &[&str] = &["PID", "RAFT ID", "LAG", "BLOBS", "REPLICAS", "SCRUB", "VERSION", "SENT"];
 
 /// A label, and the text beside it.
-type Fact = (&'static str, String);
+pub(crate) type Fact = (&'static str, String);
 
-impl Display for Overview {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (status, images) = (&self.status, self.images.as_ref());
-        writeln!(f, "Cache:      {}", summary::cache(status))?;
-        writeln!(f, "Images:     {}", summary::images(images, status.proxies.as_ref()))?;
-        writeln!(f, "Registries: {}\n", summary::registries(status, &self.traffic))?;
-        let tally = images.map(Catalog::tally).unwrap_or_default();
-        let rollback = self.rollback_time_left.map(rollback_fact);
-        status.write_details(f, image_facts(tally).into_iter().chain(rollback))
-    }
-}
-
-/// The status alone knows nothing about the images and the pulls. [`Overview`] adds them.
+/// The status alone knows nothing about the images and the pulls. [`Overview`](crate::overview::Overview) adds them.
 impl Display for ClusterStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "Cache:      {}\n", summary::cache(self))?;
+        writeln!(f, "Cache:      {}\n", summary::cache(self, false))?;
         self.write_details(f, [])
     }
 }
 
-fn image_facts(tally: Tally) -> Vec<Fact> {
-    let mut facts = Vec::new();
-    if tally.at_risk() + tally.unknown + tally.older > 0 {
-        let text = "to see which images, and why: kuik images --only attention";
-        facts.push(("outage risk", text.to_owned()));
-    }
-    if tally.only_copies > 0 {
-        let images = count(tally.only_copies, "image");
-        let text = format!("only the cache can still supply {images}: kuik images --only only-copy");
-        facts.push(("only copies", text));
-    }
-    facts
-}
-
-fn rollback_fact(time_left: Duration) -> Fact {
-    let text = format!(
-        "the rollback window is open: the previous version can start on this data for another {}, and the new version's \
-         features wait until then; to end the window now: kuik finalize-upgrade",
-        age(time_left)
-    );
-    ("upgrade", text)
-}
-
 impl ClusterStatus {
-    fn write_details(&self, f: &mut fmt::Formatter<'_>, first: impl IntoIterator<Item = Fact>) -> fmt::Result {
+    pub(crate) fn write_details(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        first: impl IntoIterator<Item = Fact>,
+    ) -> fmt::Result {
         let facts = first.into_iter().chain(self.cluster_facts(f.alternate()));
         for (label, text) in facts.chain(self.storage_facts()).chain(self.work_facts()) {
             writeln!(f, "{label:<14}{text}")?;

@@ -10,6 +10,8 @@ use std::fmt::{self, Write};
 pub const WIDTH_DEFAULT: usize = 80;
 /// Spaces between two columns.
 const GAP: usize = 2;
+/// A column of sentences is not made narrower than this while another column is wider.
+const COLUMN_WIDTH_MIN: usize = 20;
 /// Spaces before the continuation of a folded line that has no label.
 const INDENT: usize = 2;
 /// The maximum width of a label at the start of a line, with the spaces after it.
@@ -67,7 +69,7 @@ impl Table {
         let columns = (0..self.rows[0].len()).filter(says_something).filter(is_wanted);
         let mut layout: Vec<_> = columns.map(|column| (column, widest(self.cells(column)))).collect();
         let widest_words: Vec<usize> = (0..self.rows[0].len())
-            .map(|column| widest(self.cells(column).flat_map(words).map(str::trim_end)))
+            .map(|column| widest(self.cells(column).flat_map(words).map(str::trim_end)).max(COLUMN_WIDTH_MIN))
             .collect();
         let total = layout.iter().map(|(_, width)| width + GAP).sum::<usize>();
         for _ in 0..total.saturating_sub(GAP).saturating_sub(width_max) {
@@ -186,7 +188,7 @@ mod tests {
 
     #[test]
     fn long_cells_fit_a_terminal_and_lose_nothing() {
-        for (n_letters, is_name_whole) in [(60, true), (300, false)] {
+        for (n_letters, is_name_whole) in [(50, true), (300, false)] {
             let (name, state) = ("ü".repeat(n_letters), "complete, desired,private ".repeat(4));
             let mut table = Table::folded(["NAME", "STATE"]);
             table.row([name.clone(), state]);
@@ -198,6 +200,13 @@ mod tests {
             );
             assert_eq!(text.contains(&name), is_name_whole, "{text}");
         }
+    }
+
+    #[test]
+    fn long_name_does_not_squeeze_the_short_cells() {
+        let mut table = Table::folded(["NAME", "SIZE", "STATE"]);
+        table.row(["a/".repeat(50), "4.0 MiB".to_owned(), "not cached, pinned".to_owned()]);
+        assert!(table.to_string().contains("4.0 MiB  not cached, pinned\n"), "{table}");
     }
 
     #[test]

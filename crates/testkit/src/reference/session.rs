@@ -3,7 +3,9 @@
 use super::{assert_may_write, read};
 
 /// The words that follow a number which differs between runs.
-const UNITS: [&str; 9] = ["s", "min", "B", "KiB", "MiB", "GiB", "cached", "pull", "pulls"];
+const UNITS: [&str; 6] = ["s", "min", "B", "KiB", "MiB", "GiB"];
+/// The words that follow a count which differs between runs, but must not be 0.
+const COUNTED: [&str; 3] = ["cached", "pull", "pulls"];
 /// The number of characters that a short digest has, without its algorithm.
 const DIGEST_CHARS: usize = 12;
 
@@ -51,7 +53,11 @@ pub fn essence(text: &str) -> Vec<String> {
     for word in text.split_whitespace() {
         let unit = word.trim_end_matches([',', ':', ';', ')']).trim_end_matches("/s");
         let starts_with_digit = |word: &str| word.trim_start_matches('(').starts_with(|c: char| c.is_ascii_digit());
-        if UNITS.contains(&unit) && words.last().is_some_and(|number| starts_with_digit(number)) {
+        let varies = |number: &String| UNITS.contains(&unit) || (COUNTED.contains(&unit) && number != "0");
+        if words
+            .last()
+            .is_some_and(|number| starts_with_digit(number) && varies(number))
+        {
             words.pop();
             words.push("QUANTITY".to_owned());
         } else if let Some((name, hex)) = word.split_once("sha256:") {

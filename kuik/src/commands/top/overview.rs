@@ -26,11 +26,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, data: &Data) {
         Layout::vertical(heights.into_iter().chain([Constraint::Fill(1)])).areas(area);
     frame.render_widget(Paragraph::new(risks), top);
     let missing = data.traffic.not_counted.join(", ");
-    let caveat = (!missing.is_empty()).then(|| {
-        format!("without {missing}: down, or of an earlier release")
-            .yellow()
-            .into()
-    });
+    let caveat = (!missing.is_empty()).then(|| format!("without {missing}, which did not report").yellow().into());
     let lines: Vec<Line<'_>> = [savings_line(&data.traffic)].into_iter().chain(caveat).collect();
     frame.render_widget(Paragraph::new(lines), savings);
     let (steps, width) = (&data.traffic.steps, usize::from(chart.width));

@@ -157,20 +157,26 @@ fn remove_with_a_pattern_shows_its_plan_and_loses_nothing_irreplaceable() {
     world.say(&["pin", "registry.test/shop/web:pr-2"]);
     // The cache has not noticed this loss.
     world.source.remove("shop/lost");
+    // This tag has moved, and the registry has deleted the build that the cache serves.
+    cached(&world, "shop/rebuilt", "pr-5");
+    world.source.remove("shop/rebuilt");
+    world
+        .source
+        .push(&image("shop/rebuilt").tag("pr-5").layer("new build").build());
     let pattern = "registry.test/shop/*:pr-*";
 
+    assert_eq!(world.say(&["images", pattern]).matches("pr-").count(), 4);
     let plan = world.say(&["remove", pattern, "--dry-run"]);
     let sections: Vec<&str> = plan.split("These images ").skip(1).collect();
-    for (section, (reason, tag)) in
-        sections
-            .iter()
-            .zip([("pinned", "pr-2"), ("have lost", "pr-3"), ("be removed", "pr-1")])
+    for (section, (reason, tag)) in sections
+        .iter()
+        .zip([("pinned", "pr-2"), ("pr-5", "pr-3"), ("be removed", "pr-1")])
     {
         assert!(section.contains(reason) && section.contains(tag), "{plan}");
     }
     assert_eq!(
         (sections.len(), plan.matches("registry.test/").count()),
-        (3, 3),
+        (3, 4),
         "{plan}"
     );
     let unattended = world.cluster.kuik_text(&["remove", pattern]).unwrap_err();
@@ -183,6 +189,15 @@ fn remove_with_a_pattern_shows_its_plan_and_loses_nothing_irreplaceable() {
 
     world.stop_source();
     assert!(!world.say(&["remove", "--all", "--yes"]).contains("be removed"));
+    let named = world
+        .cluster
+        .kuik_output(&["remove", "registry.test/shop/web:pr-1"])
+        .unwrap();
+    assert!(
+        String::from_utf8(named.stderr)
+            .unwrap()
+            .contains("registry.test fails now")
+    );
     world.restart_source();
     let remove_all = || {
         Ok(world

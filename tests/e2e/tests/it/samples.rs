@@ -69,7 +69,14 @@ fn section(world: &World, title: &str, arguments: &[&str], expected: &str) -> St
 
 /// Also leaves out which node has downloaded a blob first, and so which node has which replica.
 fn essence(page: &str) -> Vec<String> {
-    let page = page.replace("source registry  replica", "node-0  replica");
-    let without_digits = |word: &String| word.replace(|letter: char| letter.is_ascii_digit(), "");
-    reference::essence(&page).iter().map(without_digits).collect()
+    let mut page = page.replace("source registry  replica", "node-0  replica");
+    for (one, first) in [
+        ("node-1", "node-0"),
+        ("node-2", "node-0"),
+        ("replica 2", "replica 1"),
+        ("replica 3", "replica 1"),
+    ] {
+        page = page.replace(one, first);
+    }
+    reference::essence(&page)
 }

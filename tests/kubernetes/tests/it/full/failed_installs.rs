@@ -124,7 +124,10 @@ fn uninstall_twice(fixture: &Fixture, installer: Installer) -> Result<()> {
         println!("{message}");
         ensure!(message.contains("Such pods (1): default/tool-"), "{message}");
         let status = cluster.kubectl_kuik(&["status"])?;
-        ensure!(status.contains("the webhook's configuration is missing"), "{status}");
+        ensure!(
+            status.contains("BYPASSED") && status.contains("configuration is missing"),
+            "{status}"
+        );
         wait_ready(cluster, READY)
     };
     stop()?;
