@@ -1,5 +1,5 @@
-//! Decides when the CachedImage of an unused image expires. The cache nodes then remove the image, in their
-//! `images/gc/expiry.rs`.
+//! Decides when the CachedImage of an unused image expires. The cache nodes then remove the image, by the rules of
+//! `retention::expiry`.
 
 use std::time::Duration;
 
