@@ -10,7 +10,7 @@ use std::fmt::{self, Write};
 pub const WIDTH_DEFAULT: usize = 80;
 /// Spaces between two columns.
 const GAP: usize = 2;
-/// A column of sentences is not made narrower than this while another column is wider.
+/// Beside a name that is too long for the screen, the other columns keep this width.
 const COLUMN_WIDTH_MIN: usize = 20;
 /// Spaces before the continuation of a folded line that has no label.
 const INDENT: usize = 2;
@@ -69,12 +69,20 @@ impl Table {
         let columns = (0..self.rows[0].len()).filter(says_something).filter(is_wanted);
         let mut layout: Vec<_> = columns.map(|column| (column, widest(self.cells(column)))).collect();
         let widest_words: Vec<usize> = (0..self.rows[0].len())
-            .map(|column| widest(self.cells(column).flat_map(words).map(str::trim_end)).max(COLUMN_WIDTH_MIN))
+            .map(|column| widest(self.cells(column).flat_map(words).map(str::trim_end)))
             .collect();
-        let total = layout.iter().map(|(_, width)| width + GAP).sum::<usize>();
-        for _ in 0..total.saturating_sub(GAP).saturating_sub(width_max) {
-            // Narrow a column below its widest word only as a last resort.
-            let by_slack = |(column, width): &&mut (usize, usize)| (*width > widest_words[*column], *width);
+        let excess = |widths: &mut dyn Iterator<Item = usize>| {
+            widths
+                .map(|width| width + GAP)
+                .sum::<usize>()
+                .saturating_sub(GAP)
+                .saturating_sub(width_max)
+        };
+        let do_words_fit = excess(&mut layout.iter().map(|(column, _)| widest_words[*column])) == 0;
+        for _ in 0..excess(&mut layout.iter().map(|(_, width)| *width)) {
+            // If a word has to be split anyway, the short cells need not be.
+            let floor = |column: usize| widest_words[column].max(if do_words_fit { 0 } else { COLUMN_WIDTH_MIN });
+            let by_slack = |(column, width): &&mut (usize, usize)| (*width > floor(*column), *width);
             if let Some((_, width)) = layout.iter_mut().max_by_key(by_slack) {
                 *width = width.saturating_sub(1);
             }
