@@ -30,7 +30,7 @@ fn images_are_served_from_the_store_without_copies_and_without_the_source() {
     world.delete_copies();
     let explained = world.kuik(&["explain", &name(&images[0])]);
     assert!(
-        explained.contains("or by the object store") && !explained.contains("missing"),
+        explained.contains("or in the object store") && !explained.contains("missing"),
         "{explained}"
     );
 

@@ -194,7 +194,7 @@ impl Browser {
     /// Returns the text on the clipboard, by pasting it into a field of its own.
     pub(super) fn clipboard(&self) -> String {
         self.run(
-            "document.body.appendChild(document.createElement('textarea')).focus()",
+            "document.body.appendChild(document.createElement('textarea')).focus({ preventScroll: true })",
             &[],
         );
         let paste = json!({"type": "keyDown", "commands": ["paste"]});

@@ -142,6 +142,7 @@ fn only_the_right_password_gets_in_and_other_sites_do_not() {
     browser.choose("Copy the name");
     browser.expect(&["Copied"]);
     assert_eq!(browser.clipboard(), NGINX);
+    browser.run("scrollTo(0, 0)", &[]);
     browser.choose("Pin");
     browser.expect(&["is pinned by CachedImage nginx"]);
     assert_eq!(
