@@ -122,7 +122,13 @@ impl TagsList<'_> {
         let first = self.page(&PageAddress::default(), None).await?;
         match &first.next {
             Some(Next { is_by_tag: false, .. }) => self.search(last, first).await,
-            _ => self.by_tag(&PageAddress::default(), last).await,
+            Some(_) => self.by_tag(&PageAddress::default(), last).await,
+            // Some registries cut the list without a link. Others have sent all tags, and accept only their own tokens as
+            // `last`.
+            None => match self.by_tag(&PageAddress::default(), last).await {
+                Err(UpstreamError::Protocol { .. }) if first.tags.last() == Some(last) => Ok(Page::default()),
+                result => result,
+            },
         }
     }
 
