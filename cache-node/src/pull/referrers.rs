@@ -6,7 +6,7 @@ use std::time::Duration;
 use daemon::task::TaskSet;
 use distribution::{Notes, ReferrersAnswer, Source, Warning};
 use meta::{Lookup, LookupAnswer, PutLookup};
-use oci::{Digest, Repository};
+use oci::{Digest, ImageIndex, Repository};
 use tokio::time::timeout;
 
 use crate::error::PullError;
@@ -19,6 +19,8 @@ use crate::sources::health::Query;
 
 /// Maximum number of shared requests in flight.
 const REQUESTS_MAX: usize = 10_000;
+/// How long the source gets to say whether it still has the subject of a list that has become empty.
+const SUBJECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `None` if the source does not list referrers.
 type ReferrersResult = Result<Option<ReferrersAnswer>, PullError>;
@@ -99,9 +101,18 @@ async fn fetch_and_record(sources: Arc<Sources>, lookups: Lookups, request: Refe
     let page = sources
         .referrers(&request.repository, &request.subject, artifact_type, last)
         .await?;
-    // A registry that has lost the image responds with 404, like a registry that does not list referrers. The cached
-    // list is kept in that case.
-    let is_lost = page.is_none() && cached(&lookups, &request)?.is_some();
+    // A registry that has lost the image responds with an empty list, or with 404 like a registry that does not list
+    // referrers. The cached list is kept in both cases, and is served with the cache's only copy.
+    let cached = cached(&lookups, &request)?;
+    let has_become_empty = page.as_ref().is_some_and(|page| is_empty(page.index.bytes()))
+        && matches!(&cached, Some(LookupAnswer::Referrers { index, .. }) if !is_empty(index));
+    if has_become_empty {
+        let subject = sources.head_digest(&request.repository, &request.subject, SUBJECT_TIMEOUT);
+        if matches!(subject.await, Err(PullError::NotFound)) {
+            return Ok(None);
+        }
+    }
+    let is_lost = page.is_none() && cached.is_some();
     if last.is_none() && !is_lost {
         let answer = match &page {
             None => Some(LookupAnswer::NotFound),
@@ -123,6 +134,10 @@ async fn fetch_and_record(sources: Arc<Sources>, lookups: Lookups, request: Refe
         more_after: page.more_after,
         notes: Notes::from_source(Source::Upstream),
     }))
+}
+
+fn is_empty(index: &[u8]) -> bool {
+    serde_json::from_slice::<ImageIndex>(index).is_ok_and(|index| index.manifests.is_empty())
 }
 
 fn stale(cached: LookupAnswer) -> Option<ReferrersAnswer> {
