@@ -7,6 +7,7 @@ mod holders;
 mod lookups;
 mod plan;
 mod records;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,6 +20,7 @@ use futures::{Stream, TryStreamExt};
 use meta::{BlobHome, Command, CommitBlob, ManifestReferences, Outcome, Platform, ReadError, Rejected, view};
 use oci::{Digest, ImageReference, RawManifest, Repository};
 use raft::MetaHandle;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use upstream::RegistryClient;
 
@@ -59,6 +61,9 @@ pub(crate) struct Loads {
     /// A directory on this node's disk, if all nodes run on this machine and may share that disk.
     pub shared_volume: Option<PathBuf>,
     pub versions_kept: u32,
+    /// Has one permit, so that no other load on this node moves a tag between a load's last check and its own move. All
+    /// commands use the first node that works.
+    pub tag_moves: Semaphore,
 }
 
 /// An image to load. `transfer.proto` explains the fields.

@@ -87,8 +87,8 @@ pub(crate) enum Command {
     Save(save::SaveArguments),
     /// Add the images of an archive file to the cache, and pin them
     ///
-    /// Reads what kuik save, docker save, podman save, ctr images export and skopeo write. If you repeat the command, it
-    /// sends only what the cache lacks. If an image fails, the command loads the other images and exits with 1. Keep the
+    /// Reads what kuik save, docker save, podman save, ctr images export, skopeo, oras, cosign save and Hauler write. If
+    /// you repeat the command, it sends only what the cache lacks. If an image fails, the command loads the other images and exits with 1. Keep the
     /// archive, because a backup of the cache has no layers.
     Load(load::LoadArguments),
     /// Copy images into the cache from Kubernetes nodes that still have them

@@ -21,6 +21,7 @@ pub mod swarm;
 #[cfg(feature = "grpc")]
 mod tag_rule_messages;
 pub mod traffic;
+pub mod transfer;
 #[cfg(feature = "grpc")]
 mod transfer_messages;
 pub mod worker;

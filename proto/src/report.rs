@@ -21,7 +21,10 @@ pub use crate::object_store::BlobCount;
 use crate::object_store::ObjectStoreStatus;
 use crate::shortage::Shortage;
 use crate::worker::WorkerStatus;
-pub use images::{BlobHeld, ExplainReport, Image, ImagesReport, ManifestHeld, MissingReport, Removal, RemovedImage};
+pub use images::{
+    BlobHeld, ExplainReport, ExtendedImagesReport, Image, ImagesReport, ManifestHeld, MissingReport, Removal,
+    RemovedImage,
+};
 pub use tags::{HeldBack, OnlyCopy, OnlyCopyReason, SourceCheck, TagHistory, TagVersion, Verdict};
 
 /// The status of a node, and its view of the cluster.

@@ -35,11 +35,12 @@ pub(super) async fn check(config: &Config, mut images: Vec<ImageReference>) -> R
     serde_json::to_string(&checks).map_err(Failure::failed)
 }
 
-/// Returns the error of a registry that has not answered for its last [`IMAGES_MAX`] images.
+/// Returns the error of a registry that has not answered for its last [`IMAGES_MAX`] images. An offline registry is not
+/// asked anyway, and the check of its images must still say whether they are cached.
 fn outage(checks: &[SourceCheck]) -> Option<&str> {
     let last = &checks[checks.len().checked_sub(IMAGES_MAX)?..];
     last.iter()
-        .all(|check| check.verdict == Verdict::NoAnswer)
+        .all(|check| check.verdict == Verdict::NoAnswer && !Reason::Offline.is_in(&check.detail))
         .then(|| last[0].detail.as_str())
 }
 

@@ -1,5 +1,6 @@
 //! The gRPC service of `kuik load` and `kuik save`.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Arc, OnceLock};
 
@@ -10,6 +11,7 @@ use meta::view::Links;
 use meta::{Completeness, ManifestReferences, view};
 use oci::{Digest, ImageReference, RangeHeader, RawManifest, Repository, ResolvedRange};
 use proto::node_http::Warning;
+use proto::report::ExtendedImagesReport;
 use proto::v1::transfer_server::Transfer;
 use proto::v1::{
     BlobPiece, ContentRequest, FinishLoadReply, ImagesPage, LoadPlan, LoadRequest, ManifestBytes, NameList, NeededBlob,
@@ -54,16 +56,27 @@ impl Transfer for TransferApi {
 
     async fn plan_load(&self, request: Request<LoadRequest>) -> Result<Response<LoadPlan>, Status> {
         let load = parse_load(request.into_inner()).map_err(invalid)?;
-        let plan = self.parts()?.loads.plan(&load).await?;
+        let loads = &self.parts()?.loads;
+        let plan = loads.plan(&load).await?;
+        let moves_in_dry_run = load.is_dry_run && plan.kept.is_none();
+        let lost = if moves_in_dry_run {
+            loads.lost_versions(&load).await.map_err(LoadError::from)?
+        } else {
+            Vec::new()
+        };
         let needed = |(digest, owner): (Digest, u32)| NeededBlob {
             digest: digest.to_string(),
             owner,
         };
-        Ok(Response::new(LoadPlan {
+        let mut response = Response::new(LoadPlan {
             blobs: plan.blobs.into_iter().map(needed).collect(),
             is_recorded: plan.is_recorded,
             kept_digest: plan.kept.as_ref().map(Digest::to_string),
-        }))
+        });
+        for value in lost.iter().filter_map(|digest| digest.as_str().parse().ok()) {
+            response.metadata_mut().append(proto::transfer::LOSES_VERSION, value);
+        }
+        Ok(response)
     }
 
     async fn put_blob(&self, request: Request<Streaming<BlobPiece>>) -> Result<Response<PutBlobReply>, Status> {
@@ -138,7 +151,21 @@ impl Transfer for TransferApi {
             limit: Some(IMAGES_PER_PAGE),
         };
         let report = parts.reports.images(page, false).await;
-        let json = serde_json::json!(report.map_err(|error| Status::unavailable(error.to_string()))?).to_string();
+        let mut extended = ExtendedImagesReport::default();
+        extended.report = report.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut versions = BTreeMap::new();
+        for name in extended
+            .report
+            .images
+            .iter()
+            .filter_map(|image| image.name().parse().ok())
+        {
+            let digests = parts.loads.earlier_versions(&name).map_err(LoadError::from)?;
+            let names = Vec::from_iter(digests.iter().map(|digest| format!("{}@{digest}", name.repository)));
+            versions.extend((!names.is_empty()).then(|| (name.canonical(), names)));
+        }
+        extended.earlier_versions = Some(versions);
+        let json = serde_json::json!(extended).to_string();
         Ok(Response::new(ImagesPage { json }))
     }
 

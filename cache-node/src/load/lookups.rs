@@ -7,13 +7,22 @@ use oci::{Digest, MediaType, RawManifest};
 use serde_json::{Value, json};
 
 use super::{Load, LoadError, Loads, unavailable};
+use crate::request::RequestScope;
+
+/// More referrers would not fit into the record of their list.
+const REFERRERS_MAX: usize = 200;
 
 impl Loads {
     /// Records each unknown answer as "not found", and adds a referrer to the list of its subject. A signature that is
     /// loaded later is a cached tag, which overrules that answer.
     pub(super) async fn record_lookups(&self, load: &Load) -> Result<(), LoadError> {
         for (raw, references) in &load.manifests {
-            let puts = self.lookups_of(load, raw, references.subject.as_ref())?.into_iter();
+            let mut puts = self.lookups_of(load, raw, references.subject.as_ref())?;
+            if let Some(put) = self.list_of_referrers(load, raw.digest()).await? {
+                puts.retain(|other| (&other.manifest, &other.lookup) != (&put.manifest, &put.lookup));
+                puts.push(put);
+            }
+            let puts = puts.into_iter();
             // The cluster rejects answers beyond its limits, and answers about a subject that it lacks.
             try_join_all(puts.map(|put| self.metadata.write(Command::PutLookup(put))))
                 .await
@@ -21,6 +30,34 @@ impl Loads {
             self.catch_up().await?;
         }
         Ok(())
+    }
+
+    /// Adds the referrers that were loaded before their `subject` to its list. `None` if the list lacks none.
+    async fn list_of_referrers(&self, load: &Load, subject: &Digest) -> Result<Option<PutLookup>, LoadError> {
+        let (state, repository) = (self.metadata.local(), &load.name.repository);
+        let (Some(id), lookup) = (
+            view::repository_id(&state, repository)?,
+            Lookup::Referrers(String::new()),
+        ) else {
+            return Ok(None);
+        };
+        let known = view::lookup(&state, repository, subject, &lookup)?;
+        let mut answer = known.clone();
+        for digest in view::list_referrers(&state, id, subject, None, REFERRERS_MAX)? {
+            if let Ok(found) = self
+                .manifests
+                .by_digest(repository, &digest, RequestScope::probe())
+                .await
+            {
+                answer = with_referrer(answer.clone(), &found.raw).or(answer);
+            }
+        }
+        Ok((answer != known).then(|| PutLookup {
+            repository: repository.clone(),
+            manifest: subject.clone(),
+            lookup,
+            answer,
+        }))
     }
 
     fn lookups_of(

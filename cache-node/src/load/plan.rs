@@ -15,7 +15,7 @@ use crate::images::desired::platforms::{UNKNOWN, serves};
 use crate::peers::{Ordinal, Owner};
 
 /// How long a source registry gets to confirm a tag that a load would move.
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `transfer.proto` explains the fields.
 #[derive(Default)]
@@ -131,7 +131,13 @@ impl Loads {
     async fn check_move(&self, load: &Load, other: &Digest) -> Result<(), LoadError> {
         let repository = &load.name.repository;
         let served = platforms_of(&self.metadata, &self.blobs, repository, other).await?;
-        if let Some(platform) = lacking_platform(load, &served.unwrap_or_default()) {
+        let served = served.unwrap_or_default();
+        if load.platforms.is_empty() && served.iter().any(is_real) {
+            return refuse(
+                "the tag serves an image, which a signature or another artifact cannot replace: choose another tag with --name",
+            );
+        }
+        if let Some(platform) = lacking_platform(load, &served) {
             return refuse(format!(
                 "the tag serves {platform}, which this image lacks: add that platform, or choose another tag with --name"
             ));
@@ -175,11 +181,14 @@ impl Loads {
 
 /// Returns one of the `platforms` for which the load has no image. Artifacts have no platforms, and lack none.
 pub(super) fn lacking_platform(load: &Load, platforms: &[Platform]) -> Option<String> {
-    let mut real = platforms
-        .iter()
-        .filter(|platform| !["", UNKNOWN].contains(&platform.os.as_str()));
+    let mut real = platforms.iter().filter(|platform| is_real(platform));
     let lacking = real.find(|platform| !load.platforms.iter().any(|own| serves(own, platform)))?;
     (!load.platforms.is_empty()).then(|| format!("{}/{}", lacking.os, lacking.architecture))
+}
+
+/// Artifacts and attestations have a placeholder instead of a platform.
+fn is_real(platform: &Platform) -> bool {
+    !["", UNKNOWN].contains(&platform.os.as_str())
 }
 
 fn refuse(why: impl ToString) -> Result<(), LoadError> {

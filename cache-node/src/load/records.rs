@@ -25,6 +25,7 @@ impl Loads {
         self.catch_up().await?;
         self.record_visibility(load).await?;
         let contents = self.secure_blobs(load).await?;
+        let turn = self.tag_moves.acquire().await;
         // The replicas may have taken minutes.
         self.check(load).await?;
         let is_moving = self.serving(load)?.as_ref() != Some(load.root());
@@ -45,6 +46,7 @@ impl Loads {
             self.promote(load, tag).await?;
         }
         self.catch_up().await?;
+        drop(turn);
         let is_pinned = view::desired(&self.metadata.local(), &load.name)?.is_some_and(|record| record.retain);
         if !self.is_recorded(load)? || (load.is_pinned && !is_pinned) {
             return Err(LoadError::Unavailable("its records have changed meanwhile".to_owned()));

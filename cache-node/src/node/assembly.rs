@@ -197,6 +197,7 @@ impl Domain {
             keeps_disk: config.keeps_disk != Some(false),
             shared_volume: is_on_one_machine.then(|| config.data_dir.clone()),
             versions_kept: config.versions_kept,
+            tag_moves: tokio::sync::Semaphore::new(1),
         };
         let share = config.share.clone().map(|settings| Share::start(settings, &base.tasks));
         let reports = Arc::new(Reports::new(ReportParts {

@@ -14,12 +14,29 @@ use crate::text::{SAVE_ONLY_COPIES, Table, count, short_digest};
 pub struct Checks {
     /// The worst verdict first.
     images: Vec<SourceCheck>,
+    /// The cached earlier versions of these tags that their registries do not provide.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    earlier_versions: Vec<SourceCheck>,
 }
 
 impl Checks {
     pub fn new(mut images: Vec<SourceCheck>) -> Self {
         images.sort_by(|one, other| (one.verdict, &one.image).cmp(&(other.verdict, &other.image)));
-        Self { images }
+        let earlier_versions = Vec::new();
+        Self {
+            images,
+            earlier_versions,
+        }
+    }
+
+    /// Adds the checks of earlier versions. They do not change [`Checks::worst`], since many registries delete a build as
+    /// soon as its tag has moved.
+    pub fn with_earlier_versions(self, mut earlier_versions: Vec<SourceCheck>) -> Self {
+        earlier_versions.retain(|check| matches!(check.verdict, Verdict::Gone | Verdict::Refused) || is_offline(check));
+        Self {
+            earlier_versions,
+            ..self
+        }
     }
 
     /// Returns the worst verdict. The image of an offline registry only has to be cached.
@@ -46,7 +63,16 @@ impl Checks {
         for (error, n_images) in errors {
             writeln!(f, "{}: {error}", count(n_images, "image"))?;
         }
-        if self.with(&[Verdict::Gone, Verdict::Refused]).any(|check| check.cached) {
+        for check in &self.earlier_versions {
+            let (repository, digest) = check.image.split_once('@').unwrap_or_default();
+            writeln!(
+                f,
+                "only the cache has this earlier version of a tag: {repository}@{}",
+                short_digest(digest)
+            )?;
+        }
+        if self.with(&[Verdict::Gone, Verdict::Refused]).any(|check| check.cached) || !self.earlier_versions.is_empty()
+        {
             writeln!(f, "{SAVE_ONLY_COPIES}")?;
         }
         if self.with(&[Verdict::Gone]).any(|check| !check.cached) {

@@ -2,13 +2,14 @@
 
 mod load;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository, Tag};
-use proto::report;
+use proto::report::{self, ExtendedImagesReport};
 use proto::v1::transfer_client::TransferClient;
 use proto::v1::{ContentRequest, NameList};
 use tonic::transport::Channel;
@@ -35,6 +36,17 @@ pub struct Cache {
     is_list_stale: AtomicBool,
 }
 
+/// What a cache has.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Inventory {
+    pub images: Vec<report::Image>,
+    /// For the name of a tag: its cached earlier versions, as `REPOSITORY@DIGEST`.
+    pub earlier_versions: BTreeMap<String, Vec<String>>,
+    /// Whether a cache node is too old to list earlier versions.
+    pub lacks_versions: bool,
+}
+
 impl Cache {
     /// Creates a client from the ordinal and the channel of each cache node. There must be at least one node, and the
     /// channels must detect a dead connection.
@@ -57,16 +69,30 @@ impl Cache {
     /// # Errors
     /// If no node answers.
     pub async fn images(&self) -> Result<Vec<report::Image>> {
-        let (mut images, mut next) = (Vec::new(), Some(String::new()));
+        Ok(self.inventory().await?.images)
+    }
+
+    /// Lists all images, and the earlier versions of their tags.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn inventory(&self) -> Result<Inventory> {
+        let (mut inventory, mut next) = (Inventory::default(), Some(String::new()));
         while let Some(after) = &next {
             let send =
                 |mut node: TransferClient<Channel>| async move { node.list_images(content(after.clone(), 0)).await };
             let page = retrying(|| async move { Ok(self.ask(send).await?) }).await?;
-            let page: report::ImagesReport = serde_json::from_str(&page.json).map_err(TransferError::new)?;
-            images.extend(page.images.into_iter().chain(page.by_digest));
-            next = page.next;
+            let page: ExtendedImagesReport = serde_json::from_str(&page.json).map_err(TransferError::new)?;
+            inventory
+                .images
+                .extend(page.report.images.into_iter().chain(page.report.by_digest));
+            inventory.lacks_versions |= page.earlier_versions.is_none();
+            inventory
+                .earlier_versions
+                .extend(page.earlier_versions.unwrap_or_default());
+            next = page.report.next;
         }
-        Ok(images)
+        Ok(inventory)
     }
 
     /// Sends a request to the current node. After a temporary error, the next node becomes the current node.

@@ -49,6 +49,11 @@ impl TransferError {
         let text = Self::new(format!("{thing}: {}", self.text)).text;
         Self { text, ..self }
     }
+
+    /// Adds the place in an input at which it has failed, unless that is empty.
+    pub(crate) fn at(self, place: &str) -> Self {
+        if place.is_empty() { self } else { self.of(place) }
+    }
 }
 
 impl From<std::io::Error> for TransferError {

@@ -15,7 +15,7 @@ mod tags;
 mod writer;
 
 pub use archive::{Archive, Listed};
-pub use cache::{Cache, LoadOptions, Loaded};
+pub use cache::{Cache, Inventory, LoadOptions, Loaded};
 pub use error::{Result, TransferError};
 pub use image::{Image, PlatformChoice};
 pub use progress::Progress;

@@ -44,13 +44,16 @@ impl Source for Registries {
     }
 
     async fn manifest(&self, repository: &Repository, reference: &ManifestReference) -> Result<Option<RawManifest>> {
-        let is_signature = reference.tag().and_then(Lookup::subject_of).is_some();
-        match self.client.get_manifest(&self.remote(repository)?, reference).await {
-            Err(UpstreamError::NotFound { .. }) => Ok(None),
-            // Some registries answer "denied" instead of "not found" for a signature that does not exist.
-            Err(UpstreamError::Denied { .. }) if is_signature => Ok(None),
-            manifest => Ok(Some(manifest?)),
-        }
+        found(
+            self.client.get_manifest(&self.remote(repository)?, reference).await,
+            reference,
+        )
+    }
+
+    async fn digest_of(&self, repository: &Repository, tag: &Tag) -> Result<Option<Digest>> {
+        let reference = ManifestReference::Tag(tag.clone());
+        let head = self.client.head_manifest(&self.remote(repository)?, &reference).await;
+        Ok(found(head, &reference)?.map(|head| head.digest))
     }
 
     async fn blob(&self, repository: &Repository, digest: &Digest, offset: u64) -> Result<BlobStream> {
@@ -86,6 +89,17 @@ impl Source for Registries {
     fn is_list_stale(&self, repository: &Repository) -> bool {
         self.remote(repository)
             .is_ok_and(|remote| self.client.was_stale(&remote, None))
+    }
+}
+
+/// Turns the answer that a manifest does not exist into `None`.
+fn found<T>(answer: std::result::Result<T, UpstreamError>, reference: &ManifestReference) -> Result<Option<T>> {
+    let is_signature = reference.tag().and_then(Lookup::subject_of).is_some();
+    match answer {
+        Err(UpstreamError::NotFound { .. }) => Ok(None),
+        // Some registries answer "denied" instead of "not found" for a signature that does not exist.
+        Err(UpstreamError::Denied { .. }) if is_signature => Ok(None),
+        answer => Ok(Some(answer?)),
     }
 }
 

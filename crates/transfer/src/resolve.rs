@@ -54,11 +54,15 @@ pub(crate) async fn platforms_of(source: &dyn Source, image: &Image) -> Vec<Plat
     all.filter(|platform| !platform.os.is_empty()).collect()
 }
 
-/// Returns the platform of an image without an index, which is named in the image's configuration blob.
+/// Returns the platform of an image for which no index names one. The image's configuration blob has it.
 async fn configured_platform(source: &dyn Source, image: &Image) -> Option<Platform> {
-    let Manifest::Image(manifest) = image.manifests[0].parse().ok()? else {
+    if !image.platforms.is_empty() {
         return None;
-    };
+    }
+    let manifest = image.manifests.iter().find_map(|raw| match raw.parse() {
+        Ok(Manifest::Image(manifest)) => Some(manifest),
+        _ => None,
+    })?;
     let mut pieces = source
         .blob(&image.name.repository, &manifest.config.digest, 0)
         .await
@@ -109,7 +113,12 @@ async fn attached_to(source: &dyn Source, repository: &Repository, subject: &Dig
     for referrer in referrers.into_iter().take(ATTACHMENTS_MAX) {
         found.push(find(ManifestReference::Digest(referrer)).await?);
     }
-    Ok(found.into_iter().flatten().collect())
+    // Some registries answer the tag `sha256-HEX` with the manifest of that digest.
+    Ok(found
+        .into_iter()
+        .flatten()
+        .filter(|attachment| attachment.digest() != subject)
+        .collect())
 }
 
 async fn find(source: &dyn Source, name: ImageReference, platforms: &[PlatformChoice]) -> Result<Option<Image>> {

@@ -38,6 +38,12 @@ pub trait Source: Send + Sync {
     /// Returns a manifest that matches its digest, or `None` if there is none.
     async fn manifest(&self, repository: &Repository, reference: &ManifestReference) -> Result<Option<RawManifest>>;
 
+    /// Returns the digest of a tag, or `None` if there is no such tag. A registry answers without counting a pull.
+    async fn digest_of(&self, repository: &Repository, tag: &Tag) -> Result<Option<Digest>> {
+        let manifest = self.manifest(repository, &ManifestReference::Tag(tag.clone())).await?;
+        Ok(manifest.map(|manifest| manifest.digest().clone()))
+    }
+
     /// Returns the unverified bytes of a blob from `offset` on.
     async fn blob(&self, repository: &Repository, digest: &Digest, offset: u64) -> Result<BlobStream>;
 

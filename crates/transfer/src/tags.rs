@@ -1,6 +1,5 @@
 //! Chooses the tags of a repository by a pattern.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
@@ -13,6 +12,22 @@ use crate::source::Source;
 const LISTED_MAX: usize = 500_000;
 /// A pattern that matches more tags than this is rejected as a likely mistake, unless `highest` is set.
 const CHOSEN_MAX: usize = 100;
+/// A tag that begins with a higher number is a date or a commit, such as `20260127`. A year is still a version.
+const MAJOR_MAX: u128 = 9999;
+
+/// The rank of a tag. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Version<'tag> {
+    is_version: bool,
+    /// The first numbers with dots between them, without the zeros at their end.
+    numbers: Vec<u128>,
+    /// As in semantic versions, `1.2.0-rc1` comes before `1.2.0`.
+    is_release: bool,
+    /// `1.2.0` names a build more exactly than `1.2` does.
+    precision: usize,
+    /// The rest of the tag, as words that are each followed by a number.
+    suffix: Vec<(&'tag str, u128)>,
+}
 
 #[derive(Clone, Debug)]
 pub struct TagChoice {
@@ -53,7 +68,7 @@ impl TagChoice {
                 .filter(is_image)
                 .cloned(),
         );
-        chosen.sort_by_cached_key(|tag| Reverse(numbers(tag.as_str())));
+        chosen.sort_by(|one, other| Version::of(other.as_str()).cmp(&Version::of(one.as_str())));
         let Some(example) = chosen.first().cloned() else {
             return fail(format!("none of its {} tags matches {pattern}", tags.len()));
         };
@@ -76,10 +91,34 @@ impl TagChoice {
     }
 }
 
-fn numbers(tag: &str) -> Vec<u128> {
-    tag.split(|letter: char| !letter.is_ascii_digit())
-        .flat_map(str::parse)
-        .collect()
+impl<'tag> Version<'tag> {
+    fn of(tag: &'tag str) -> Self {
+        let is_digit = |letter: char| letter.is_ascii_digit();
+        let (_prefix, rest) = split_while(tag, |letter| !is_digit(letter));
+        let (core, mut rest) = split_while(rest, |letter| is_digit(letter) || letter == '.');
+        let mut numbers: Vec<u128> = core.split('.').flat_map(str::parse).collect();
+        let (is_version, precision) = (numbers.first().is_some_and(|major| *major <= MAJOR_MAX), numbers.len());
+        while numbers.pop_if(|number| *number == 0).is_some() {}
+        let mut suffix = Vec::new();
+        while !rest.is_empty() {
+            let (word, digits);
+            (word, rest) = split_while(rest, |letter| !is_digit(letter));
+            (digits, rest) = split_while(rest, is_digit);
+            suffix.push((word, digits.parse().unwrap_or(0)));
+        }
+        Self {
+            is_version,
+            numbers,
+            is_release: suffix.is_empty(),
+            precision,
+            suffix,
+        }
+    }
+}
+
+/// Splits `text` before its first letter that does not `belong` to the first part.
+fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|letter| !belongs(letter)).unwrap_or(text.len()))
 }
 
 fn letters(text: &str) -> String {
@@ -100,6 +139,27 @@ mod tests {
         match choice.choose(&tags.map(|tag| tag.parse().unwrap()).collect()) {
             Ok(tags) => tags.iter().map(Tag::as_str).collect::<Vec<_>>().join(" "),
             Err(error) => error.to_string(),
+        }
+    }
+
+    #[test]
+    fn versions_are_ordered_as_semantic_versions_and_dates_come_last() {
+        for descending in [
+            "2.4.3-ubi9 2.4.1-ubi9 2.4-ubi9 2.3.9-ubi9",
+            "3.23.0 3.22.2 20260127 20251224",
+            "1.10.0 1.10 1.10.0-rc.10 1.10.0-rc.9 1.10.0-beta.11 1.10.0-alpha 1.9.9",
+            "v2025.1 v2024.12.3 v17.2",
+            "jdk-21.0.1 jdk-21 jdk-17.0.9",
+            "2026-01-27 2025-12-24",
+        ] {
+            let choice = TagChoice {
+                pattern: "*".parse().unwrap(),
+                highest: None,
+            };
+            let chosen = choice
+                .choose(&descending.split(' ').map(|tag| tag.parse().unwrap()).collect())
+                .unwrap();
+            assert_eq!(Vec::from_iter(chosen.iter().map(Tag::as_str)).join(" "), descending);
         }
     }
 

@@ -5,11 +5,13 @@
 
 mod blobs;
 mod documents;
+mod resumed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{StreamExt, stream};
 use oci::{Digest, Repository};
@@ -34,6 +36,8 @@ pub struct ArchiveWriter {
     /// The archive that is being replaced. Its blobs are not fetched again.
     previous: Option<Archive>,
     may_overwrite: bool,
+    /// Whether the download of a manifest has failed, so that the directory has manifests for the next command.
+    is_interrupted: AtomicBool,
     /// The open `oci-layout` file. Its lock keeps a second command from writing to the same directory.
     marker: File,
 }
@@ -64,6 +68,7 @@ impl ArchiveWriter {
             tar: (!is_directory).then(|| path.to_owned()),
             previous: previous.and_then(Result::ok),
             may_overwrite,
+            is_interrupted: AtomicBool::new(false),
         })
     }
 
@@ -190,7 +195,7 @@ impl ArchiveWriter {
             builder.into_inner()?.flush()
         })?;
         self.marker.unlock()?;
-        if is_done {
+        if is_done && !self.is_interrupted.load(Ordering::Relaxed) {
             fs::remove_dir_all(&self.directory)?;
         }
         Ok(())
@@ -293,6 +298,7 @@ mod tests {
                 tar: None,
                 previous: None,
                 may_overwrite: true,
+                is_interrupted: AtomicBool::new(false),
             }
         };
         let (path, turn) = (directory.path().join("index.json"), std::sync::Barrier::new(2));

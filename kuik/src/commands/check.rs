@@ -1,5 +1,6 @@
 //! `kuik check`: asks the source registries whether they still provide the images in use.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use admin_commands::{check_command_line, parse_name};
@@ -7,16 +8,17 @@ use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::ImageReference;
-use proto::report::{SourceCheck, Verdict};
+use proto::report::{Image, SourceCheck, Verdict};
 use reports::cached_images::{CachedImage, CachedImages};
 use reports::checks::Checks;
 use reports::images::{self, IMAGES_MAX};
 use reports::{ReportError, proxy_name};
+use transfer::Inventory;
 
 use crate::args::{ClusterArguments, QueryArguments};
 use crate::output::console::Console;
-use crate::target::node_command;
 use crate::target::query::{self, RunningCluster};
+use crate::target::{node_command, tunnels};
 
 /// Exit codes; 1 and 2 mean the same as for all commands.
 const EXIT_NOT_PROVIDED: u8 = 3;
@@ -43,13 +45,37 @@ pub(crate) async fn run(CheckArguments { images, query }: CheckArguments) -> Res
     let mut images: Vec<ImageReference> = images.into_iter().map(without_proxy).collect();
     images.sort();
     images.dedup();
-    let checks = Checks::new(ask_registries(&running, &query.cluster, &images).await?);
+    let mut checks = ask_registries(&running, &query.cluster, &images).await?;
+    let cache = tunnels::cache(&running, &query.cluster).await?;
+    let inventory = cache.inventory().await.map_err(Failure::failed)?;
+    if inventory.lacks_versions {
+        Console::new()
+            .note("note: the cache nodes are too old to list earlier versions of tags, so these are not checked");
+    }
+    // A node that gives up on a registry does not look whether the remaining images are cached.
+    let complete = inventory.images.iter().filter(|image| image.complete);
+    let complete: BTreeSet<String> = complete.map(Image::name).collect();
+    for check in checks.iter_mut().filter(|check| check.verdict == Verdict::NoAnswer) {
+        check.cached |= complete.contains(&check.image);
+    }
+    let versions = earlier_versions(&inventory, images.iter().map(ImageReference::canonical));
+    let versions = ask_registries(&running, &query.cluster, &versions).await?;
+    let checks = Checks::new(checks).with_earlier_versions(versions);
     let done = query::print(&checks, query.output)?;
     match checks.worst() {
         Verdict::Gone | Verdict::Refused => Err(Failure::ExitCode(EXIT_NOT_PROVIDED)),
         Verdict::NoAnswer => Err(Failure::ExitCode(EXIT_NO_ANSWER)),
         Verdict::Moved | Verdict::Available => Ok(done),
     }
+}
+
+/// Returns the cached earlier versions of the tags with these names.
+pub(super) fn earlier_versions(inventory: &Inventory, names: impl Iterator<Item = String>) -> Vec<ImageReference> {
+    let versions: BTreeSet<&String> = names
+        .filter_map(|name| inventory.earlier_versions.get(&name))
+        .flatten()
+        .collect();
+    versions.into_iter().filter_map(|name| name.parse().ok()).collect()
 }
 
 /// Lets a cache node ask the source registries about `images`.

@@ -1,24 +1,25 @@
 //! `kuik load`: adds the images of an archive to the cache.
 
+mod names;
+
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use admin_commands::parse_name;
 use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::{ImagePattern, ImageReference};
 use proto::units::size;
-use reports::proxy_name::without_proxy;
 use tokio::task::block_in_place;
 use transfer::{Archive, Cache, Image, LoadOptions, Loaded, PlatformChoice, Progress};
 
 use crate::args::ClusterArguments;
-use crate::output::console::Console;
+use crate::output::console::{self, Console};
 use crate::output::transfer::{Failures, describe, with_bar};
 use crate::target::query::{self, RunningCluster};
 use crate::target::tunnels;
+use names::Naming;
 
 /// The exit code of a dry run if anything is absent.
 const EXIT_ABSENT: u8 = 3;
@@ -27,12 +28,14 @@ const OUTAGES_MAX: usize = 3;
 
 #[derive(Debug, Args)]
 pub(crate) struct LoadArguments {
-    /// A tar file with or without gzip, a directory, or - for standard input
-    #[arg(value_name = "ARCHIVE")]
-    archive: PathBuf,
-    /// If the archive has one image, load it under this name, such as builds.internal/api:7
-    #[arg(long, value_name = "IMAGE", value_parser = parse_name)]
-    name: Option<ImageReference>,
+    /// Tar files, which may be compressed with gzip, zstd, xz or bzip2; directories; or - for standard input. Archives
+    /// inside them are loaded too
+    #[arg(value_name = "ARCHIVE", required = true)]
+    archives: Vec<PathBuf>,
+    /// Load the archive's only image under this name. OLD=NEW renames one of several images, where OLD is a name, the
+    /// start of a name such as localhost, or the start of a digest (repeatable)
+    #[arg(long, value_name = "IMAGE", value_parser = Naming::parse)]
+    name: Vec<Naming>,
     /// Load only this platform of a multi-platform image, such as linux/amd64 (repeatable) [default: all in the archive]
     #[arg(long, value_name = "PLATFORM", value_delimiter = ',')]
     platform: Vec<PlatformChoice>,
@@ -77,12 +80,12 @@ pub(crate) async fn run(arguments: LoadArguments) -> Result<Ended, Failure> {
         .map_err(Failure::failed)?;
     let loading = Loading {
         cache: &tunnels::cache(&running, &arguments.cluster).await?,
-        archive: open(&arguments.archive)?,
+        archive: open(&Vec::from_iter(arguments.archives.iter().map(PathBuf::as_path)))?,
         policy: &arguments.policy,
         is_dry_run: arguments.dry_run,
         failures: Failures::default(),
     };
-    loading.run(arguments.name.as_ref(), &arguments.platform).await
+    loading.run(&arguments.name, &arguments.platform).await
 }
 
 fn parse_repositories(text: &str) -> Result<ImagePattern, String> {
@@ -94,17 +97,22 @@ fn parse_repositories(text: &str) -> Result<ImagePattern, String> {
     text.parse().map_err(|error: oci::PatternError| error.to_string())
 }
 
-pub(super) fn open(path: &Path) -> Result<Archive, Failure> {
-    let is_input = path == Path::new("-");
+pub(super) fn open(paths: &[&Path]) -> Result<Archive, Failure> {
+    let is_input = paths.contains(&Path::new("-"));
+    if is_input && paths.len() > 1 {
+        return Err(Failure::bad_start(
+            "load standard input (-) and files with separate commands",
+        ));
+    }
     if is_input && io::stdin().is_terminal() {
         return Err(Failure::bad_start(
             "pipe an archive into this command, or name its file",
         ));
     }
-    let name = if is_input {
-        "standard input".into()
-    } else {
-        path.to_string_lossy()
+    let name = match paths {
+        _ if is_input => "standard input".into(),
+        [path] => path.to_string_lossy(),
+        _ => "the archives".into(),
     };
     let console = Console::new();
     console.awaiting(&format!("reading {name}"));
@@ -112,7 +120,7 @@ pub(super) fn open(path: &Path) -> Result<Archive, Failure> {
         if is_input {
             Archive::read(io::stdin().lock())
         } else {
-            Archive::open(path)
+            Archive::open_all(paths)
         }
     });
     console.clear_spinner();
@@ -120,13 +128,12 @@ pub(super) fn open(path: &Path) -> Result<Archive, Failure> {
 }
 
 impl Loading<'_> {
-    pub(super) async fn run(
-        mut self,
-        name: Option<&ImageReference>,
-        platforms: &[PlatformChoice],
-    ) -> Result<Ended, Failure> {
+    pub(super) async fn run(mut self, namings: &[Naming], platforms: &[PlatformChoice]) -> Result<Ended, Failure> {
         let console = Console::new();
-        let images = self.read_manifests(&console, name, platforms).await?;
+        let images = self.read_manifests(&console, namings, platforms).await?;
+        if self.policy.replace {
+            self.warn_of_lost_versions(&console, &images).await?;
+        }
         let progress = Progress::of(&images);
         let was_absent = with_bar(
             &console,
@@ -148,43 +155,65 @@ impl Loading<'_> {
     async fn read_manifests(
         &mut self,
         console: &Console,
-        name: Option<&ImageReference>,
+        namings: &[Naming],
         platforms: &[PlatformChoice],
     ) -> Result<Vec<Image>, Failure> {
-        let (mut all, mut images) = (self.archive.listed(), Vec::new());
-        if name.is_some() {
-            if all
-                .iter()
-                .any(|other| other.digest.as_ref().ok() != all[0].digest.as_ref().ok())
-            {
-                return Err(Failure::bad_start(
-                    "--name needs an archive with one image, and this one has several",
-                ));
-            }
-            all = &all[..1];
+        let (all, mut images) = (self.archive.listed(), Vec::new());
+        let named = names::assign(all, namings).map_err(Failure::bad_start)?;
+        for warning in self.archive.warnings() {
+            console.note(&format!("warning: {warning}"));
         }
         if all.iter().any(|listed| listed.has_new_digest) {
             console.note("note: this format lacks the original manifests, so the digests are new; tags work as usual");
         }
-        for (number, listed) in (1..).zip(all) {
-            let Some(name) = name.or(listed.name.as_ref()) else {
-                let why = "the archive has no full name for it: add --name IMAGE";
-                self.failures.add(console, format_args!("image {number}"), why);
-                continue;
-            };
-            // A name with both serves pods that use either.
-            let digest = if name.tag.is_some() && name.digest.as_ref() == listed.digest.as_ref().ok() {
-                None
-            } else {
-                name.digest.clone()
-            };
-            let name = without_proxy(ImageReference { digest, ..name.clone() }, &[]);
-            match self.archive.image(listed, &name, platforms).await {
-                Ok(image) => images.push(image),
-                Err(error) => self.failures.add(console, name.canonical(), error),
+        for (listed, name) in named {
+            match name {
+                Ok(name) => match self.archive.image(listed, &name, platforms).await {
+                    Ok(image) => images.push(image),
+                    Err(error) => self.failures.add(console, name.canonical(), error),
+                },
+                Err((label, why)) => self.failures.add(console, label, why),
             }
         }
+        if !self.archive.damage().is_empty() {
+            self.failures.add(
+                console,
+                "the damaged part of the input",
+                self.archive.damage().join("; "),
+            );
+        }
         Ok(images)
+    }
+
+    /// Names the earlier versions that moving the tags would delete for good. It asks only at a terminal, so that scripts
+    /// keep working.
+    async fn warn_of_lost_versions(&self, console: &Console, images: &[Image]) -> Result<(), Failure> {
+        let mut loses_any = false;
+        for image in images {
+            let lost = match self
+                .cache
+                .versions_lost_by(&self.archive, image, self.options(&image.name))
+                .await
+            {
+                // Every further image would wait as long.
+                Err(error) if error.is_temporary() => return Err(Failure::failed(error)),
+                // The load of the image reports a refusal.
+                lost => lost.unwrap_or_default(),
+            };
+            for digest in lost {
+                loses_any = true;
+                console.note(&format!(
+                    "warning: moving {} deletes an earlier version that its registry does not have; to keep it, first run \
+                     kuik pin {}@{digest}",
+                    image.name, image.name.repository
+                ));
+            }
+        }
+        if loses_any && !self.is_dry_run && io::stdin().is_terminal() && console::is_watched() {
+            console.clear_spinner();
+            console::confirm("Load anyway?")?;
+        }
+        Ok(())
     }
 
     /// Returns whether anything was absent. The images take turns, so that each plan knows the space that is left.

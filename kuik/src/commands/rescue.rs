@@ -192,12 +192,12 @@ impl RescueArguments {
         let running = RunningCluster::find(&self.cluster).await.map_err(Failure::failed)?;
         let loading = Loading {
             cache: &tunnels::cache(&running, &self.cluster).await?,
-            archive: load::open(path)?,
+            archive: load::open(&[path])?,
             policy: &self.policy,
             is_dry_run: false,
             failures,
         };
-        loading.run(None, &[]).await
+        loading.run(&[], &[]).await
     }
 }
 

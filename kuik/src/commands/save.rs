@@ -10,6 +10,7 @@ use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use futures::{StreamExt, stream};
 use oci::ImageReference;
+use proto::report::{self, Verdict};
 use proto::units::size;
 use reports::proxy_name::without_proxy;
 use tokio::task::block_in_place;
@@ -17,6 +18,7 @@ use transfer::{
     ArchiveWriter, Cache, Image, PlatformChoice, Progress, Source, TransferError, find_attachments, resolve,
 };
 
+use super::check;
 use super::image_list::ImageList;
 use crate::args::ClusterArguments;
 use crate::output::console::Console;
@@ -45,8 +47,8 @@ pub(crate) struct SaveArguments {
     /// Leave out signatures and other referrers
     #[arg(long)]
     no_signatures: bool,
-    /// Read from the running cache instead of the registries. Without IMAGE, saves all cached images except the earlier
-    /// versions of tags
+    /// Read from the running cache instead of the registries. Without IMAGE, saves all cached images, with the earlier
+    /// versions of tags that only the cache has
     #[arg(long, conflicts_with_all = ["from", "config", "tags"])]
     cached: bool,
     /// Take only the cached images that meet this condition (repeatable)
@@ -83,10 +85,7 @@ pub(crate) async fn run(arguments: SaveArguments) -> Result<Ended, Failure> {
             .map_err(Failure::failed)?;
         let cache = tunnels::cache(&running, &arguments.cluster).await?;
         if names.is_empty() {
-            names = cached_images(&cache, &arguments).await?;
-            let note =
-                "earlier versions of tags are left out; to save one that kuik history lists, name it as NAME@DIGEST";
-            eprintln!("note: {}", hints::adapted(note));
+            names = cached_images(&running, &cache, &arguments).await?;
         }
         if arguments.only.contains(&Condition::OnlyCopy) {
             let note = "a registry may have lost more images than the cache knows of; run kuik check before you save";
@@ -112,7 +111,11 @@ pub(crate) async fn run(arguments: SaveArguments) -> Result<Ended, Failure> {
         .await
         .map_err(Failure::failed)?;
     let mut failures = Failures::default();
-    let images = read_manifests(&*source, &names, &arguments, &mut failures).await;
+    let images = if arguments.cached {
+        read_manifests(&*source, &names, &arguments, &mut failures).await
+    } else {
+        read_manifests(&writer.resuming(&*source), &names, &arguments, &mut failures).await
+    };
     write((writer, &arguments.output), &*source, images, &mut failures).await?;
     failures.check("saved").map(|()| query::done())
 }
@@ -139,21 +142,42 @@ fn not_written(path: &Path, error: &TransferError) -> Failure {
 }
 
 /// Leaves out removed images. A signature counts by itself, since its image may not be saved.
-async fn cached_images(cache: &Cache, arguments: &SaveArguments) -> Result<Vec<ImageReference>, Failure> {
-    let mut images = cache.images().await.map_err(Failure::failed)?;
-    images.retain(|image| {
+async fn cached_images(
+    running: &RunningCluster,
+    cache: &Cache,
+    arguments: &SaveArguments,
+) -> Result<Vec<ImageReference>, Failure> {
+    let inventory = cache.inventory().await.map_err(Failure::failed)?;
+    let is_selected = |image: &&report::Image, is_only_copy: bool| {
         let holds = |condition: &Condition| match condition {
-            Condition::OnlyCopy => image.only_copy.is_some() || image.offline,
+            Condition::OnlyCopy => is_only_copy,
             Condition::Pinned => image.pinned,
             Condition::Private => image.private,
         };
         let is_left_out = image.subject.is_some() && (arguments.no_signatures || !arguments.platform.is_empty());
         !is_left_out && !image.removed && arguments.only.iter().all(holds)
-    });
-    images
+    };
+    let images = inventory
+        .images
         .iter()
-        .map(|image| image.name().parse().map_err(Failure::failed))
-        .collect()
+        .filter(|image| is_selected(image, image.only_copy.is_some() || image.offline));
+    // An earlier version can be an only copy although the present image of its tag is none.
+    let tags = inventory
+        .images
+        .iter()
+        .filter(|image| image.subject.is_none() && is_selected(image, true));
+    let versions = check::earlier_versions(&inventory, tags.map(report::Image::name));
+    let checks = check::ask_registries(running, &arguments.cluster, &versions).await?;
+    let unconfirmed = checks.into_iter().filter(|check| check.verdict != Verdict::Available);
+    if inventory.lacks_versions {
+        let note = "the cache nodes are too old to list earlier versions of tags; to save one that kuik history lists, \
+                    name it as NAME@DIGEST";
+        eprintln!("note: {}", hints::adapted(note));
+    }
+    let names = images
+        .map(report::Image::name)
+        .chain(unconfirmed.map(|check| check.image));
+    names.map(|name| name.parse().map_err(Failure::failed)).collect()
 }
 
 async fn read_manifests(

@@ -242,3 +242,15 @@ pub struct BlobHeld {
     /// progress".
     pub reason: Option<String>,
 }
+
+/// An [`ImagesReport`] with the fields that were added after its release. Only the gRPC service `Transfer` sends it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtendedImagesReport {
+    /// The released fields.
+    #[serde(flatten)]
+    pub report: ImagesReport,
+    /// For the name of a tag: its cached earlier versions, as `REPOSITORY@DIGEST`. `None` in reports of earlier releases.
+    #[serde(default)]
+    pub earlier_versions: Option<BTreeMap<String, Vec<String>>>,
+}

@@ -2,31 +2,45 @@
 
 use std::cell::Cell;
 use std::collections::HashMap;
-use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 
 use tar::EntryType;
 
-use super::{DOCKER_INDEX, INDEX};
+use super::files::Section;
 use crate::error::{Result, fail};
 
 /// Enough for 20,000 images with ten blobs of their own, in about 40 MiB.
-const ENTRIES_MAX: usize = 250_000;
-/// Names are cut off at this length, to limit memory. No file of an image has a longer name.
-const NAME_BYTES_MAX: usize = 255;
+pub(super) const ENTRIES_MAX: usize = 250_000;
+pub(super) const BLOCK_BYTES: u64 = 512;
+/// Limits the memory for names. No file of an image has a longer name, even below a few folders.
+const NAME_BYTES_MAX: usize = 512;
 /// Limit of the headers of one entry, which the library reads into memory.
 const HEADER_BYTES_MAX: u64 = 1 << 20;
 const LINKS_MAX: usize = 8;
-const BLOCK_BYTES: u64 = 512;
+/// How many bytes after the end of a tar are searched at once for a further archive.
+const SEARCHED_BYTES: u64 = 16 << 10;
 
 #[derive(Default)]
 pub(super) struct TarIndex {
     entries: HashMap<String, Entry>,
-    /// The top-level folder that contains the index, if the tar was made from a directory. Otherwise empty.
-    folder: String,
-    /// If the tar is truncated or damaged, the error to report for a file that is not found.
-    pub(super) damage: Option<String>,
+    /// The files that a later entry with the same name has replaced.
+    replaced: HashMap<String, Vec<Range<u64>>>,
+    pub(super) n_entries: usize,
+    pub(super) end: End,
+}
+
+/// How a tar ends.
+#[derive(Default)]
+pub(super) enum End {
+    #[default]
+    Whole,
+    /// More data begins at this offset, as in the output of `cat a.tar b.tar`.
+    Followed(u64),
+    /// The last entry, which has this name, is whole, but the end mark is missing. Some programs write such tars.
+    Unmarked(String),
+    /// An entry is cut off or unreadable. The text says where.
+    Damaged(String),
 }
 
 enum Entry {
@@ -37,66 +51,86 @@ enum Entry {
 /// A reader that reports the end of the file after `left_bytes` were read. Bytes that are skipped by seeking do not
 /// count.
 struct Limited<'a> {
-    file: &'a File,
+    tar: &'a Section,
+    position: u64,
     left_bytes: &'a Cell<u64>,
 }
 
 impl TarIndex {
-    /// Reads the headers of all entries. Blocks.
-    pub(super) fn read(file: &File) -> Result<Self> {
-        let (length, left_bytes) = (file.metadata()?.len(), &Cell::new(HEADER_BYTES_MAX));
-        let mut tar = tar::Archive::new(Limited { file, left_bytes });
-        let (mut index, mut last) = (Self::default(), None);
-        let mut is_damaged = false;
-        for (number, entry) in tar.entries_with_seek()?.enumerate() {
-            if number == ENTRIES_MAX {
+    /// Reads the headers of all entries, up to the end mark. Blocks.
+    pub(super) fn read(section: &Section) -> Result<Self> {
+        let (length, left_bytes) = (section.size_bytes(), &Cell::new(HEADER_BYTES_MAX));
+        let mut tar = tar::Archive::new(Limited {
+            tar: section,
+            position: 0,
+            left_bytes,
+        });
+        let (mut index, mut last, mut end) = (Self::default(), "its start".to_owned(), 0);
+        for entry in tar.entries_with_seek()? {
+            index.n_entries += 1;
+            if index.n_entries > ENTRIES_MAX {
                 return fail(format!("it has more than {ENTRIES_MAX} entries"));
             }
             let Ok(entry) = entry else {
-                is_damaged = true;
-                break;
+                return Ok(index.damaged(&format!("truncated or damaged after {last}")));
             };
-            let name = normal(&String::from_utf8_lossy(&entry.path_bytes()));
-            let range = entry.raw_file_position()..entry.raw_file_position().saturating_add(entry.size());
-            last = Some((name.clone(), range.end));
-            if range.end > length {
-                break;
+            let path = entry.path_bytes();
+            if path.len() > NAME_BYTES_MAX {
+                return fail(format!(
+                    "the entry after {last} has a name of more than {NAME_BYTES_MAX} bytes"
+                ));
+            }
+            last = normal(&String::from_utf8_lossy(&path));
+            end = entry.raw_file_position().saturating_add(entry.size());
+            if end > length {
+                return Ok(index.damaged(&format!("truncated at {last}")));
             }
             let target = String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
-            let found = match entry.header().entry_type() {
-                EntryType::Regular => Some(Entry::File(range)),
-                EntryType::Symlink => Some(Entry::Link(normal(&format!("{name}/../{target}")))),
-                EntryType::Link => Some(Entry::Link(normal(&target))),
-                _ => None,
-            };
-            index.entries.extend(found.map(|found| (name, found)));
+            match entry.header().entry_type() {
+                EntryType::Regular => index.add(&last, Entry::File(entry.raw_file_position()..end)),
+                EntryType::Symlink => index.add(&last, Entry::Link(normal(&format!("{last}/../{target}")))),
+                EntryType::Link => index.add(&last, Entry::Link(normal(&target))),
+                EntryType::GNUSparse => {
+                    return fail(format!("{last} is stored as a sparse file: unpack the tar first"));
+                }
+                _ => {}
+            }
             left_bytes.set(HEADER_BYTES_MAX);
         }
-        let Some((name, end)) = last else {
-            return fail("it is no tar file");
+        index.end = match next_data(section, end.next_multiple_of(BLOCK_BYTES))? {
+            Some(offset) => End::Followed(offset),
+            None if end + 2 * BLOCK_BYTES > length => End::Unmarked(last),
+            None => End::Whole,
         };
-        // A complete tar ends with two empty blocks.
-        if end.saturating_add(2 * BLOCK_BYTES) > length {
-            index.damage = Some(format!("the archive is truncated at {name}: copy it again"));
-        } else if is_damaged {
-            index.damage = Some(format!("the archive is damaged after {name}: copy it again"));
-        }
-        index.folder = index.topmost_folder().to_owned();
         Ok(index)
     }
 
-    fn topmost_folder(&self) -> &str {
-        let paths = self
-            .entries
-            .keys()
-            .map(|path| path.rsplit_once('/').unwrap_or(("", path)));
-        let lists = paths.filter(|(folder, file)| [INDEX, DOCKER_INDEX].contains(file) && !folder.contains('/'));
-        lists.map(|(folder, _)| folder).min().unwrap_or_default()
+    fn add(&mut self, path: &str, entry: Entry) {
+        if let Some(Entry::File(earlier)) = self.entries.insert(path.to_owned(), entry) {
+            self.replaced.entry(path.to_owned()).or_default().push(earlier);
+        }
+    }
+
+    fn damaged(self, how: &str) -> Self {
+        let end = End::Damaged(format!("the archive is {how}: copy it again"));
+        Self { end, ..self }
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.entries.keys().map(String::as_str)
+    }
+
+    pub(super) fn is_link(&self, path: &str) -> bool {
+        matches!(self.entries.get(path), Some(Entry::Link(_)))
+    }
+
+    pub(super) fn replaced(&self, path: &str) -> &[Range<u64>] {
+        self.replaced.get(&normal(path)).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the offsets of a file's content.
     pub(super) fn find(&self, path: &str) -> Option<Range<u64>> {
-        let mut entry = self.entries.get(&normal(&format!("{}/{path}", self.folder)))?;
+        let mut entry = self.entries.get(&normal(path))?;
         for _ in 0..LINKS_MAX {
             match entry {
                 Entry::File(range) => return Some(range.clone()),
@@ -107,8 +141,21 @@ impl TarIndex {
     }
 }
 
+/// Returns the offset of the first byte from `start` on that is not zero.
+fn next_data(section: &Section, start: u64) -> io::Result<Option<u64>> {
+    let (mut rest, mut offset) = (section.part(start..u64::MAX), start);
+    while rest.size_bytes() > 0 {
+        let bytes = rest.next(SEARCHED_BYTES)?;
+        if let Some(at) = bytes.iter().position(|byte| *byte != 0) {
+            return Ok(Some(offset + at as u64));
+        }
+        offset += bytes.len() as u64;
+    }
+    Ok(None)
+}
+
 /// Returns a path without `.` and `..`, and of limited length.
-fn normal(path: &str) -> String {
+pub(super) fn normal(path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/') {
         match part {
@@ -123,7 +170,9 @@ fn normal(path: &str) -> String {
 
 impl Read for Limited<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let n_bytes = self.file.take(self.left_bytes.get()).read(buffer)?;
+        let end = self.position.saturating_add(self.left_bytes.get());
+        let n_bytes = self.tar.part(self.position..end).read(buffer)?;
+        self.position += n_bytes as u64;
         self.left_bytes.update(|left| left - n_bytes as u64);
         Ok(n_bytes)
     }
@@ -131,6 +180,12 @@ impl Read for Limited<'_> {
 
 impl Seek for Limited<'_> {
     fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        self.file.seek(position)
+        let position = match position {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::Current(offset) => self.position.checked_add_signed(offset),
+            SeekFrom::End(offset) => self.tar.size_bytes().checked_add_signed(offset),
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
     }
 }

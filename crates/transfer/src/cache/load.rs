@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use oci::Digest;
+use proto::v1::transfer_client::TransferClient;
 use proto::v1::{BlobPiece, LoadRequest, NeededBlob};
+use tonic::transport::Channel;
 
 use super::Cache;
 use crate::error::{Result, TransferError, retrying};
@@ -38,11 +40,19 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
+/// How far an attempt goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// The cache has the blobs, but serves nothing new.
+    Upload,
+    Record,
+}
+
 impl Cache {
-    /// Loads an image and its attachments.
+    /// Loads an image and its attachments. The image's tag moves last, so a failure leaves the tag as it was.
     ///
     /// # Errors
-    /// If the cache refuses the image, or a blob is damaged. A tag changes only once its image is complete.
+    /// If the cache refuses the image or an attachment, or a blob is damaged.
     pub async fn load(
         &self,
         source: &dyn Source,
@@ -50,35 +60,98 @@ impl Cache {
         options: LoadOptions,
         progress: &Progress,
     ) -> Result<Loaded> {
-        // Verify the attachments first. They are loaded after the tag is written, when it is too late to fail cleanly.
-        for digest in image.attachments.iter().flat_map(|attachment| attachment.blobs.keys()) {
-            verify(source, image, digest)
-                .await
-                .map_err(|error| error.of(format_args!("blob {digest}")))?;
-        }
-        let mut loaded = retrying(|| self.attempt(source, image, options, progress)).await?;
+        let load = |part, options, last_step| async move {
+            let loaded = retrying(|| self.attempt(source, part, (options, last_step), progress)).await;
+            loaded.map_err(|error| {
+                if std::ptr::eq(part, image) {
+                    error
+                } else {
+                    error.of(&part.name)
+                }
+            })
+        };
+        let first_step = if image.attachments.is_empty() {
+            Step::Record
+        } else {
+            Step::Upload
+        };
+        let mut loaded = load(image, options, first_step).await?;
         if loaded.kept_digest.is_some() {
             loaded.warnings.extend(self.skipped_platform(source, image).await);
             return Ok(loaded);
         }
         // Attachments need no pin, because they stay as long as their image.
-        let options = LoadOptions {
+        let attached_options = LoadOptions {
             only_missing: !options.replace,
             pin: false,
             ..options
         };
         for attachment in &image.attachments {
-            let attached = retrying(|| self.attempt(source, attachment, options, progress)).await;
-            let attached = attached.map_err(|error| error.of(&attachment.name))?;
+            let attached = load(attachment, attached_options, Step::Upload).await?;
             loaded.was_absent |= attached.was_absent;
             if attached.kept_digest.is_some() {
-                loaded.warnings.push(format!(
+                let warning = format!(
                     "{} keeps other signatures than the archive's: add --replace",
                     image.name
-                ));
+                );
+                loaded.warnings.push(warning);
+            }
+        }
+        if options.dry_run || first_step == Step::Record {
+            return Ok(loaded);
+        }
+        for attachment in &image.attachments {
+            load(attachment, attached_options, Step::Record).await?;
+        }
+        loaded
+            .warnings
+            .extend(load(image, options, Step::Record).await?.warnings);
+        // A cache node of version 0.3.0 lists a referrer only if it is recorded after its image.
+        let again = LoadOptions {
+            only_missing: false,
+            ..attached_options
+        };
+        for referrer in image
+            .attachments
+            .iter()
+            .filter(|attachment| attachment.name.tag.is_none())
+        {
+            if let Err(error) = load(referrer, again, Step::Record).await {
+                loaded
+                    .warnings
+                    .push(format!("repeat the command to be sure that clients find {error}"));
             }
         }
         Ok(loaded)
+    }
+
+    /// Returns the earlier versions that the cache would delete if the tag of `image` moved to it, and that their registry
+    /// does not confirm. It changes nothing.
+    ///
+    /// # Errors
+    /// If the cache would refuse the image.
+    pub async fn versions_lost_by(
+        &self,
+        source: &dyn Source,
+        image: &Image,
+        options: LoadOptions,
+    ) -> Result<Vec<Digest>> {
+        let request = &request(
+            source,
+            image,
+            LoadOptions {
+                dry_run: true,
+                ..options
+            },
+        )
+        .await;
+        let plan = |mut node: TransferClient<Channel>| async move {
+            let response = node.plan_load(request.clone()).await?;
+            let values = response.metadata().get_all(proto::transfer::LOSES_VERSION).iter();
+            let digests = values.filter_map(|value| value.to_str().ok()?.parse().ok()).collect();
+            Ok(response.map(|_| digests))
+        };
+        retrying(|| async move { Ok(self.ask(plan).await?) }).await
     }
 
     /// For an `image` that was skipped because its tag points to another image in the cache: returns a warning if the
@@ -102,23 +175,10 @@ impl Cache {
         &self,
         source: &dyn Source,
         image: &Image,
-        options: LoadOptions,
+        (options, last_step): (LoadOptions, Step),
         progress: &Progress,
     ) -> Result<Loaded> {
-        let request = &LoadRequest {
-            reference: image.name.canonical(),
-            manifests: image.manifests.iter().map(Into::into).collect(),
-            platforms: platforms_of(source, image)
-                .await
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-            public: options.public,
-            replace: options.replace,
-            only_missing: options.only_missing,
-            pin: options.pin,
-            dry_run: options.dry_run,
-        };
+        let request = &request(source, image, options).await;
         let plan = self
             .ask(|mut node| async move { node.plan_load(request.clone()).await })
             .await?;
@@ -142,6 +202,9 @@ impl Cache {
             put.map_err(|error| error.of(format_args!("blob {digest}")))
         });
         puts.buffer_unordered(BLOBS_AT_ONCE).try_collect::<()>().await?;
+        if last_step == Step::Upload {
+            return Ok(loaded);
+        }
         loaded.warnings = self
             .ask(|mut node| async move { node.finish_load(request.clone()).await })
             .await?
@@ -193,14 +256,19 @@ impl Cache {
     }
 }
 
-async fn verify(source: &dyn Source, image: &Image, digest: &Digest) -> Result<()> {
-    let mut verifier = digest.verifier().map_err(TransferError::new)?;
-    let mut pieces = source.blob(&image.name.repository, digest, 0).await?;
-    while let Some(piece) = pieces.try_next().await? {
-        verifier.update(&piece);
+async fn request(source: &dyn Source, image: &Image, options: LoadOptions) -> LoadRequest {
+    LoadRequest {
+        reference: image.name.canonical(),
+        manifests: image.manifests.iter().map(Into::into).collect(),
+        platforms: platforms_of(source, image)
+            .await
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        public: options.public,
+        replace: options.replace,
+        only_missing: options.only_missing,
+        pin: options.pin,
+        dry_run: options.dry_run,
     }
-    verifier
-        .finish()
-        .map(drop)
-        .map_err(|_| TransferError::new("its bytes do not match its digest"))
 }

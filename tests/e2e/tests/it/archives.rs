@@ -1,8 +1,10 @@
 //! `kuik save` and `kuik load`.
 
 mod combinations;
+mod forms;
 mod loading;
 mod saving;
+mod whole;
 
 use std::path::PathBuf;
 use std::process::{Command, Output};

@@ -1,5 +1,6 @@
 //! Docker, and other clients on a machine with `kuik up`.
 
+mod archives;
 mod machine;
 mod office;
 
@@ -95,6 +96,7 @@ fn cosign_verifies_again_without_the_source() {
             "{cosign} verify --key cosign.pub --insecure-ignore-tlog {}/{name}",
             cluster.localhost()
         );
+        machine.sh(&format!("{cosign} save --dir saved {at_source}/library/docker:1"));
         let verified = machine.sh(&verify);
         let digest = e2e::image::digests(cluster.proxy_url(), &name).unwrap().top;
         cluster.wait_complete(&name).unwrap();
@@ -114,10 +116,12 @@ fn cosign_verifies_again_without_the_source() {
         machine.sh(&format!(
             "{kuik:?} save --cached -o a.tar --data {from:?}; {kuik:?} load a.tar --data {to:?}"
         ));
-        assert_eq!(
-            machine.sh(&verify.replace(&cluster.localhost(), &air_gap.localhost())),
-            verified
-        );
+        let verify = verify.replace(&cluster.localhost(), &air_gap.localhost());
+        assert_eq!(machine.sh(&verify), verified);
+
+        let copy = format!("{HOST}/library/copy:1");
+        machine.sh(&format!("{kuik:?} load saved --name {copy} --data {to:?}"));
+        assert_eq!(machine.sh(&verify.replace(&name, &copy)), verified);
     });
 }
 

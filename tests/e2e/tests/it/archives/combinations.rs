@@ -288,14 +288,12 @@ fn earlier_version_of_a_tag_is_saved_by_its_digest() {
         world.assert_pulls(version);
         world.wait_served(version);
     }
-    world.stop_source();
     let save = |file| format!("save --cached -o {}", laptop.path(file).display());
-    expect(
-        &world.cluster,
-        &save("all.tar"),
-        (0, "earlier versions of tags are left out"),
-    );
+    // The registry still has the earlier version.
+    expect(&world.cluster, &save("new.tar"), (0, "with 1 image"));
+    world.stop_source();
     let earlier = format!("{HOST}/app@{}", versions[0].root());
+    expect(&world.cluster, &save("all.tar"), (0, &format!("{earlier} is saved")));
     expect(
         &world.cluster,
         &format!("{} {earlier}", save("old.tar")),

@@ -97,7 +97,7 @@ fn damaged_archive_names_the_image_and_the_blob_and_leaves_no_tag() {
         (&whole[..100_000], format!("{HOST}/app:1 failed: blob ")),
         (b"", "it is empty".to_owned()),
         (b"registry.test/app:1\n", "no tar file".to_owned()),
-        (b"\x28\xb5\x2f\xfd", "zstd -dc".to_owned()),
+        (b"\x28\xb5\x2f\xfd", "is truncated".to_owned()),
     ] {
         fs::write(&archive, bytes).unwrap();
         expect(&cluster, &format!("load {archive}"), (1, &error));

@@ -166,7 +166,8 @@ fn lost_platform_is_reported_and_its_earlier_archive_stays() {
         .source
         .fault(On::manifest(index.children()[0].digest.as_str()), Fault::Status(404));
 
-    assert_has(&laptop.sh(1, &format!("{save} whole.tar")), "the last copy");
+    // The earlier archive provides the platform.
+    assert_has(&laptop.sh(0, &format!("{save} whole.tar")), "linux/amd64, linux/arm64");
     for _ in 0..2 {
         let output = laptop.sh(1, &format!("{save} part.tar"));
         assert_has(&output, "has lost linux/amd64");
