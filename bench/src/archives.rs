@@ -21,7 +21,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(clap::Args)]
 pub(crate) struct Plan {
-    /// Size of the large image in GB; the run needs three times that in TMPDIR
+    /// Size of the large image in GB; the run needs four times that in TMPDIR
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     large_gb: u16,
 }
@@ -55,6 +55,7 @@ fn large_image(gigabytes: u16) -> Result<Vec<Row>> {
         &format!("{gigabytes} GB"),
         &url,
         &[name.clone(), "--no-signatures".to_owned()],
+        true,
     )?;
     let directory = tempfile::tempdir()?;
     let storage = distribution::on_disk(&directory.path().join("registry"));
@@ -96,22 +97,39 @@ fn small_images(n_images: u64) -> Result<Vec<Row>> {
         &format!("{n_images} images"),
         &source.url(),
         &Vec::from_iter((0..n_images).map(push)),
+        false,
     )
 }
 
-fn save_and_load(what: &str, url: &str, arguments: &[String]) -> Result<Vec<Row>> {
+fn save_and_load(what: &str, url: &str, arguments: &[String], also_as_zstd: bool) -> Result<Vec<Row>> {
     let (directory, kuik) = (tempfile::tempdir()?, e2e::program("kuik")?);
-    let cluster = Cluster::builder()
-        .nodes(1)
-        .settings("upstream.offline = ['*']")
-        .start()?;
-    let (mut save, mut load) = (Command::new(&kuik), Command::new(&kuik));
+    let load = |work: String, file: &str| {
+        let cluster = Cluster::builder()
+            .nodes(1)
+            .settings("upstream.offline = ['*']")
+            .start()?;
+        let mut load = Command::new(&kuik);
+        measure(
+            work,
+            load.args(["load", file, "--data"]).arg(cluster.data()),
+            directory.path(),
+        )
+    };
+    let mut save = Command::new(&kuik);
     save.args(["save", "--output=a.tar", "--from", url]).args(arguments);
-    load.args(["load", "a.tar", "--data"]).arg(cluster.data());
-    Ok(vec![
+    let mut rows = vec![
         measure(format!("kuik save, {what}"), &mut save, directory.path())?,
-        measure(format!("kuik load, {what}"), &mut load, directory.path())?,
-    ])
+        load(format!("kuik load, {what}"), "a.tar")?,
+    ];
+    if also_as_zstd {
+        // This is the largest window that kuik accepts, so the decoder needs the most memory.
+        let mut zstd = Command::new("zstd");
+        zstd.args(["-1", "--long=27", "--quiet", "--rm", "a.tar"])
+            .current_dir(directory.path());
+        ensure!(zstd.status().context("start zstd")?.success(), "zstd has failed");
+        rows.push(load(format!("kuik load, {what} of zstd"), "a.tar.zst")?);
+    }
+    Ok(rows)
 }
 
 /// The time includes a sync, which kuik makes itself and skopeo does not.
