@@ -46,8 +46,11 @@ pub(crate) async fn run(CheckArguments { images, query }: CheckArguments) -> Res
     images.sort();
     images.dedup();
     let mut checks = ask_registries(&running, &query.cluster, &images).await?;
-    let cache = tunnels::cache(&running, &query.cluster).await?;
-    let inventory = cache.inventory().await.map_err(Failure::failed)?;
+    let listed = async {
+        let cache = tunnels::cache(&running, &query.cluster).await?;
+        cache.inventory().await.map_err(Failure::failed)
+    };
+    let inventory = listed.await.unwrap_or_else(without_versions);
     if inventory.lacks_versions {
         Console::new()
             .note("note: the cache nodes are too old to list earlier versions of tags, so these are not checked");
@@ -59,7 +62,9 @@ pub(crate) async fn run(CheckArguments { images, query }: CheckArguments) -> Res
         check.cached |= complete.contains(&check.image);
     }
     let versions = earlier_versions(&inventory, images.iter().map(ImageReference::canonical));
-    let versions = ask_registries(&running, &query.cluster, &versions).await?;
+    let versions = ask_registries(&running, &query.cluster, &versions)
+        .await
+        .unwrap_or_else(without_versions);
     let checks = Checks::new(checks).with_earlier_versions(versions);
     let done = query::print(&checks, query.output)?;
     match checks.worst() {
@@ -67,6 +72,12 @@ pub(crate) async fn run(CheckArguments { images, query }: CheckArguments) -> Res
         Verdict::NoAnswer => Err(Failure::ExitCode(EXIT_NO_ANSWER)),
         Verdict::Moved | Verdict::Available => Ok(done),
     }
+}
+
+/// The answers about the images are worth printing even if their earlier versions cannot be checked.
+fn without_versions<T: Default>(failure: Failure) -> T {
+    Console::new().note(&format!("warning: earlier versions of tags are not checked: {failure}"));
+    T::default()
 }
 
 /// Returns the cached earlier versions of the tags with these names.

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use super::files::Section;
 use super::spool::{GZIP, ZSTD};
-use super::{Archive, Folder, INDEX_BYTES_MAX, Listed, digest_of_file, full_name};
+use super::{Archive, Folder, INDEX_BYTES_MAX, LISTED_MAX, Listed, digest_of_file, full_name};
 use crate::error::{Result, TransferError, fail};
 use crate::source::manifest_of;
 
-/// Limits of one list. For each image, a configuration is hashed and a manifest is kept in memory.
+/// Limits of the images that only one of Docker's lists has. For each of them, a configuration is hashed and a manifest is kept in memory.
 const IMAGES_MAX: usize = 10_000;
 const LAYERS_MAX: usize = 250_000;
 
@@ -92,11 +92,15 @@ impl Archive {
         }
         let entries: Option<Vec<DockerImage>> = serde_json::from_slice(&list).map_err(TransferError::new)?;
         let entries = entries.unwrap_or_default();
-        let n_names: usize = entries
-            .iter()
-            .map(|entry| entry.repo_tags.iter().flatten().count().max(1))
-            .sum();
-        if n_names > IMAGES_MAX || entries.iter().flat_map(|entry| &entry.layers).flatten().count() > LAYERS_MAX {
+        let n_names = |entry: &DockerImage| entry.repo_tags.iter().flatten().count().max(1);
+        let is_indexed = |entry: &DockerImage| {
+            digest_of_file(&entry.config).is_some_and(|config| indexed.by_config.contains_key(&config))
+        };
+        let own = || entries.iter().filter(|entry| !is_indexed(entry));
+        if entries.iter().map(n_names).sum::<usize>() > LISTED_MAX
+            || own().map(n_names).sum::<usize>() > IMAGES_MAX
+            || own().flat_map(|entry| &entry.layers).flatten().count() > LAYERS_MAX
+        {
             return fail(format!("it lists more than {IMAGES_MAX} images or {LAYERS_MAX} layers"));
         }
         for entry in &entries {

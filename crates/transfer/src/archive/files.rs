@@ -90,6 +90,10 @@ fn walk(root: &Path) -> Result<Vec<String>> {
                     entry.path().display()
                 ));
             };
+            if name == "lost+found" {
+                // Only root may read this directory, which is at the top of many removable disks.
+                continue;
+            }
             if entry.file_type()?.is_dir() {
                 folders.push(format!("{folder}{name}/"));
             } else {

@@ -28,8 +28,14 @@ const NAMED_MAX: usize = 5;
 pub(super) struct Search {
     archive: Archive,
     spool: Spool,
-    /// The files that may be further archives.
-    queue: VecDeque<Input>,
+    /// The files that may be further archives, each with its position in `roots`.
+    queue: VecDeque<(usize, Input)>,
+    /// The names of the command's inputs.
+    roots: Vec<String>,
+    /// The position in `roots` of the input that is being searched.
+    root: usize,
+    /// The position in `roots` for each of the archive's tars and directories.
+    root_of_files: Vec<usize>,
     n_entries: usize,
     /// The files that have no images.
     skipped: Vec<String>,
@@ -49,6 +55,8 @@ struct Input {
 impl Search {
     /// Adds a directory, a file or a pipe.
     pub(super) fn add_path(&mut self, path: &Path, name: &str) -> Result<()> {
+        self.root = self.roots.len();
+        self.roots.push(name.to_owned());
         let named = |error: std::io::Error| TransferError::new(error).at(name);
         let kind = path.metadata().map_err(named)?;
         if kind.is_dir() {
@@ -73,12 +81,14 @@ impl Search {
 
     /// Reads the archives that the inputs contain.
     pub(super) fn finish(mut self) -> Result<Archive> {
-        while let Some(input) = self.queue.pop_front() {
+        while let Some((root, input)) = self.queue.pop_front() {
+            self.root = root;
             self.add_input(input)?;
         }
         if self.archive.listed.is_empty() {
             return fail(self.why_nothing_is_listed());
         }
+        self.check_each_root_has_images()?;
         self.skipped.retain(|name| !has_attributes(name));
         if !self.skipped.is_empty() {
             let warning = format!(
@@ -89,12 +99,24 @@ impl Search {
         }
         if let Some(path) = self.archive.unlisted_config()? {
             self.archive.warnings.push(format!(
-                "{} belongs to an image that no index lists, so that image is not loaded; if you have unpacked several \
-                 archives into one directory, load the archives themselves",
+                "{} belongs to an image that no index lists, so that image is not loaded; it is left from an earlier save, \
+                 or from another archive that was unpacked into the same directory",
                 path.escape_debug()
             ));
         }
         Ok(self.archive)
+    }
+
+    fn check_each_root_has_images(&self) -> Result<()> {
+        let homes = self.archive.listed.iter().flat_map(|image| &image.homes);
+        let with_images = BTreeSet::from_iter(homes.map(|position| self.root_of_files[*position]));
+        match (0..self.roots.len()).find(|root| !with_images.contains(root)) {
+            // Damage fails the command too, but lets it load the other images.
+            Some(root) if self.archive.damage.is_empty() => {
+                Err(TransferError::new("it lists no image: leave it out, or save it again").at(&self.roots[root]))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn why_nothing_is_listed(&self) -> String {
@@ -168,8 +190,8 @@ impl Search {
                     "the data that follows {}",
                     if of.is_empty() { "an archive" } else { of }
                 );
-                self.queue
-                    .push_back(Input::required(&name, section.part(*offset..u64::MAX), depth));
+                let rest = Input::required(&name, section.part(*offset..u64::MAX), depth);
+                self.queue.push_back((self.root, rest));
             }
             End::Unmarked(last) => {
                 let truncated = named(&format!("the archive is truncated at {last}: copy it again"));
@@ -202,15 +224,13 @@ impl Search {
     fn add_files(&mut self, files: Files, name: &str, depth: usize) -> Result<()> {
         let paths = files.paths().map_err(|error| error.at(name))?;
         if matches!(files, Files::Directory(_)) {
-            if paths.is_empty() {
-                return Err(TransferError::new("it has no files").at(name));
-            }
             self.n_entries += paths.len();
         }
         if self.n_entries > ENTRIES_MAX {
             return fail(format!("it has more than {ENTRIES_MAX} entries"));
         }
         let position = self.archive.add_files(files, &paths);
+        self.root_of_files.push(self.root);
         let (mut used, mut folders) = (BTreeSet::new(), BTreeSet::new());
         for (path, lists) in self.lists(position, &paths, name)? {
             let folder = Folder { position, path };
@@ -282,19 +302,25 @@ impl Search {
             return Ok(());
         }
         let (name, must_be_tar) = (within(name, path), has_tar_ending(file) && !has_attributes(file));
-        let sections = files.open_all(path).map_err(|error| error.at(&name))?;
+        // A folder with a list is an archive itself, so a stray file in it is no reason to refuse it.
+        let is_stray = inside.is_some() && !must_be_tar;
+        let sections = match files.open_all(path) {
+            Err(_) if is_stray => Vec::new(),
+            opened => opened.map_err(|error| error.at(&name))?,
+        };
         if sections.is_empty() && must_be_tar {
             return Err(TransferError::new("it is a link to a file that the archive lacks").at(&name));
-        } else if sections.is_empty() {
+        } else if sections.is_empty() || (is_stray && sections.iter().any(is_unsupported)) {
             self.skipped.push(name);
         } else if !files.is_link_in_tar(path) {
             // The target of a link is searched under its own name.
-            self.queue.extend(sections.into_iter().map(|section| Input {
+            let inputs = sections.into_iter().map(|section| Input {
                 name: name.clone(),
                 section,
                 depth: depth + 1,
                 must_be_tar,
-            }));
+            });
+            self.queue.extend(inputs.map(|input| (self.root, input)));
         }
         Ok(())
     }
@@ -311,6 +337,11 @@ impl Input {
     }
 }
 
+fn is_unsupported(section: &Section) -> bool {
+    let first = section.clone().next(BLOCK_BYTES);
+    first.is_ok_and(|first| matches!(Format::of(&first), Format::Unsupported(_)))
+}
+
 fn has_tar_ending(path: &str) -> bool {
     let path = path.to_ascii_lowercase();
     TAR_ENDINGS.iter().any(|ending| path.ends_with(ending))
@@ -323,7 +354,7 @@ fn has_attributes(path: &str) -> bool {
 
 /// Whether a file below a folder with a list belongs to the format of that list.
 fn is_content(path: &str) -> bool {
-    let is_own_tar = !path.contains('/') && has_tar_ending(path);
+    let is_own_tar = has_tar_ending(path) && !path.starts_with("blobs/") && !path.ends_with("layer.tar");
     [INDEX, DOCKER_INDEX, MARKER, "repositories", "version"].contains(&path)
         || (first_digest_at(path).is_some() && !is_own_tar)
 }

@@ -325,14 +325,40 @@ fn image_whose_index_was_overwritten_gets_a_warning() {
 }
 
 #[test]
-fn empty_directory_among_several_inputs_is_refused() {
+fn input_without_images_among_several_is_refused() {
     let (file, empty) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
     std::fs::write(&file, tar(&layout(&[(&sample("app"), named("a.test/app:1"))]))).unwrap();
-    let error = Archive::open_all(&[file.path(), empty.path()]).err().unwrap();
+    let others = [tar(&layout(&[])), tar(&[("etc/passwd".to_owned(), b"a".to_vec())])].map(|bytes| {
+        let other = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&other, bytes).unwrap();
+        other
+    });
+    for other in [empty.path(), others[0].path(), others[1].path()] {
+        let error = Archive::open_all(&[file.path(), other]).err().unwrap().to_string();
+        assert!(
+            error.starts_with(&format!("{}: it lists no image", other.display())),
+            "{error}"
+        );
+    }
     assert_eq!(
-        error.to_string(),
-        format!("{}: it has no files", empty.path().display())
+        Archive::open_all(&[file.path(), file.path()]).unwrap().listed().len(),
+        1
     );
+}
+
+#[test]
+fn stray_files_in_a_layout_are_named_and_stray_archives_are_read() {
+    let (app, other) = (sample("app"), sample("other"));
+    let strays = [
+        ("notes.docx".to_owned(), b"PK\x03\x04".to_vec()),
+        (
+            format!("images/{}.tar", other.digest.encoded()),
+            tar(&layout(&[(&other, named("a.test/other:1"))])),
+        ),
+    ];
+    let archive = open(&[&layout(&[(&app, named("a.test/app:1"))])[..], &strays].concat());
+    assert_eq!(archive.listed().len(), 2);
+    assert!(archive.warnings()[0].ends_with("in them: notes.docx"));
 }
 
 #[test]

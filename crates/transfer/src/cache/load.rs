@@ -103,9 +103,12 @@ impl Cache {
         for attachment in &image.attachments {
             load(attachment, attached_options, Step::Record).await?;
         }
-        loaded
-            .warnings
-            .extend(load(image, options, Step::Record).await?.warnings);
+        let recorded = load(image, options, Step::Record).await?;
+        // Another load may have taken the tag meanwhile.
+        if recorded.kept_digest.is_some() {
+            return Ok(recorded);
+        }
+        loaded.warnings.extend(recorded.warnings);
         // A cache node of version 0.3.0 lists a referrer only if it is recorded after its image.
         let again = LoadOptions {
             only_missing: false,

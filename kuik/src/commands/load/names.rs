@@ -94,9 +94,12 @@ pub(super) fn assign<'archive>(all: &'archive [Listed], namings: &[Naming]) -> R
     for (number, listed) in (1..).zip(all) {
         // A digest stands for the entries that need another name, if it has any. The image's other names stay.
         let stays = !needs_name(listed) && needing_names.contains(&digest_of(listed));
-        let applying = namings
-            .iter()
-            .filter(|naming| !(stays && matches!(naming, Naming::ByDigest(..))));
+        let is_by_digest = |naming: &Naming| matches!(naming, Naming::ByDigest(..));
+        let has_own_name = !stays
+            && namings
+                .iter()
+                .any(|naming| is_by_digest(naming) && naming.apply(listed).is_some());
+        let applying = namings.iter().filter(|naming| is_by_digest(naming) == has_own_name);
         let mut names = applying
             .filter_map(|naming| naming.apply(listed))
             .collect::<Result<Vec<_>, _>>()?;

@@ -100,6 +100,13 @@ fn advice_about_names_works_when_it_is_followed() {
     for name in ["builds.internal/api:1", "builds.internal/web:1"] {
         pulled(cluster.proxy_url(), name).unwrap();
     }
+    let same = "load p.tar s.tar --name localhost=b.test";
+    let refusal = run(1, &format!("copy $b docker-archive:s.tar:localhost/api:1; {same}"));
+    let advice = advised(
+        refusal.lines().find(|line| line.contains("--name ")).unwrap(),
+        "b.test/second",
+    );
+    assert_has(&run(0, &format!("{same} {advice}")), "b.test/api:1 is loaded");
     assert_has(
         &run(2, "load p.tar --name quay.test=a.test"),
         "no image in the archive matches quay.test",
