@@ -82,6 +82,8 @@ fn screenshot_for_the_readme() {
     browser.prefer("light");
     browser.open(&format!("{}/#/?period=5m", cluster.page_url()));
     browser.expect(&["1 of 15 images would break", "quay.test is down.", "quay.test Failing"]);
+    // This line names the test's temporary directory.
+    browser.run("document.getElementById('cluster').style.display = 'none'", &[]);
     let below_storage =
         "return Math.round([...document.querySelectorAll('.pair')].pop().getBoundingClientRect().bottom) + 14";
     let height = browser.run(below_storage, &[]);
