@@ -106,14 +106,15 @@ async fn fetch_and_record(sources: Arc<Sources>, lookups: Lookups, request: Refe
     let cached = cached(&lookups, &request)?;
     let has_become_empty = page.as_ref().is_some_and(|page| is_empty(page.index.bytes()))
         && matches!(&cached, Some(LookupAnswer::Referrers { index, .. }) if !is_empty(index));
+    let mut may_be_lost = page.is_none() && cached.is_some();
     if has_become_empty {
         let subject = sources.head_digest(&request.repository, &request.subject, SUBJECT_TIMEOUT);
-        if matches!(subject.await, Err(PullError::NotFound)) {
-            return Ok(None);
+        match subject.await {
+            Err(PullError::NotFound) => return Ok(None),
+            answer => may_be_lost = answer.is_err(),
         }
     }
-    let is_lost = page.is_none() && cached.is_some();
-    if last.is_none() && !is_lost {
+    if last.is_none() && !may_be_lost {
         let answer = match &page {
             None => Some(LookupAnswer::NotFound),
             Some(page) => page.more_after.is_none().then(|| LookupAnswer::Referrers {

@@ -87,6 +87,13 @@ fn loaded_referrer_is_listed_although_the_registry_has_lost_its_image() {
         world.cluster.proxy_url(),
         signed.root()
     );
+    // The cached list must also outlast a moment in which the registry does not say whether it has the image.
+    let unclear = world
+        .source
+        .fault(On::manifest(signed.root().as_str()), Fault::Status(400));
+    http::get_bytes(&url).unwrap();
+    assert!(unclear.hits() > 0);
+    unclear.lift();
     for _ in 0..2 {
         assert_has(
             &String::from_utf8(http::get_bytes(&url).unwrap()).unwrap(),
