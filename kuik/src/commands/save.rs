@@ -167,16 +167,24 @@ async fn cached_images(
         .iter()
         .filter(|image| image.subject.is_none() && is_selected(image, true));
     let versions = check::earlier_versions(&inventory, tags.map(report::Image::name));
-    let checks = check::ask_registries(running, &arguments.cluster, &versions).await?;
-    let unconfirmed = checks.into_iter().filter(|check| check.verdict != Verdict::Available);
+    // The check only makes the archive smaller, so its failure must not keep the images from being saved.
+    let checks = check::ask_registries(running, &arguments.cluster, &versions).await;
+    let checks = checks.unwrap_or_else(|failure| {
+        eprintln!("note: all earlier versions of tags are saved, because their registries cannot be asked: {failure}");
+        Vec::new()
+    });
+    let available = checks.into_iter().filter(|check| check.verdict == Verdict::Available);
+    let available = BTreeSet::from_iter(available.map(|check| check.image));
+    let unconfirmed = versions
+        .iter()
+        .map(ImageReference::canonical)
+        .filter(|name| !available.contains(name));
     if inventory.lacks_versions {
         let note = "the cache nodes are too old to list earlier versions of tags; to save one that kuik history lists, \
                     name it as NAME@DIGEST";
         eprintln!("note: {}", hints::adapted(note));
     }
-    let names = images
-        .map(report::Image::name)
-        .chain(unconfirmed.map(|check| check.image));
+    let names = images.map(report::Image::name).chain(unconfirmed);
     names.map(|name| name.parse().map_err(Failure::failed)).collect()
 }
 
