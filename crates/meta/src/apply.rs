@@ -14,6 +14,7 @@ mod merge;
 mod nodes;
 mod objects;
 mod only_copies;
+mod recalls;
 mod references;
 mod requests;
 mod tag_rules;
@@ -22,7 +23,7 @@ mod tidying;
 mod transaction;
 mod usage;
 
-use crate::command::Command;
+use crate::command::{Command, ExtendedCommand};
 use crate::envelope::Envelope;
 use crate::feature_level::FeatureLevel;
 use crate::mutation::Mutation;
@@ -124,7 +125,11 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
         Command::SetTagRules(command) => tag_rules::set(tx, command),
         Command::NoteOnlyCopy(command) => only_copies::note(tx, command),
         Command::ReleaseVersions(command) => collection::release_versions(tx, command),
-        Command::Newer(newer) => Err(too_old(newer.feature_level)),
+        Command::Newer(newer) => match newer.extended() {
+            Some(ExtendedCommand::PutRecalls(recalls)) => recalls::put(tx, recalls),
+            Some(ExtendedCommand::LiftRecalls(digests)) => recalls::lift(tx, &digests),
+            None => Err(too_old(newer.feature_level)),
+        },
     }
 }
 

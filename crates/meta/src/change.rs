@@ -21,7 +21,7 @@ pub enum Change {
     Link(RepositoryId, Digest),
     /// A desired image.
     Desired(ImageReference),
-    /// The settings for all desired images.
+    /// The settings for all desired images, or a recall.
     Wanted,
     /// Whether a repository is private, or a namespace's access to it.
     Access(Repository),

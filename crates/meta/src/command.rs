@@ -5,6 +5,7 @@ mod blobs;
 mod cluster;
 mod collection;
 mod desired;
+mod extended;
 mod lookups;
 mod manifests;
 mod merge;
@@ -29,6 +30,7 @@ pub use collection::{
     CollectGarbage, EarlierVersion, NoteOnlyCopy, NoteUsage, ReleaseVersions, USAGE_AT_ONCE_MAX, UnusedImage,
 };
 pub use desired::{ChangeDesired, DESIRED_AT_ONCE_MAX, DESIRED_MAX, DesiredImage, NoteDesired, PLATFORMS_MAX};
+pub use extended::{ExtendedCommand, RECALL_TEXT_BYTES_MAX, RECALLS_AT_ONCE_MAX};
 pub use lookups::{LOOKUPS_MAX, PutLookup};
 pub use manifests::{Candidate, CompleteManifest, Link, ManifestContent, PutManifest, references_max};
 pub use merge::{Merge, MergeStep, MergedLink, MergedObject, NoteSaves, SAVES_MAX};
@@ -170,13 +172,13 @@ pub enum Command {
     /// Stops keeping earlier versions of tags.
     #[n(40)]
     ReleaseVersions(#[n(0)] ReleaseVersions),
-    /// A command that this version is too old to decode. This variant is never encoded: the command's original bytes
-    /// are written instead.
+    /// An [`ExtendedCommand`], or a command that this version is too old to decode. This variant is never encoded: the
+    /// command's own bytes are written instead.
     #[n(65535)]
     Newer(#[n(0)] NewerCommand),
 }
 
-/// The bytes of a command above the feature level that this version supports.
+/// The bytes of a command that is no variant of [`Command`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NewerCommand {
     /// Feature level of the command.
@@ -247,6 +249,12 @@ impl Command {
     /// Whether the command can reclaim space on full disks, or decides what must stay then. A leader that is low on
     /// space refuses other commands, but still proposes this one.
     pub fn makes_room(&self) -> bool {
+        if let Self::Newer(newer) = self {
+            return matches!(
+                newer.extended(),
+                Some(ExtendedCommand::PutRecalls(_) | ExtendedCommand::LiftRecalls(_))
+            );
+        }
         matches!(
             self,
             Self::CollectGarbage(_)
@@ -303,7 +311,7 @@ impl Command {
             Self::ReleaseObjects(_) => "release_objects",
             Self::ForgetObjects(_) => "forget_objects",
             Self::ChangeBootstrapSet(_) => "change_bootstrap_set",
-            Self::Newer(_) => "newer",
+            Self::Newer(newer) => newer.extended().map_or("newer", |command| command.name()),
         }
     }
 
@@ -320,9 +328,10 @@ impl Command {
     /// # Errors
     /// [`DecodeError`] for anything else, a command newer than this binary included.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        match codec::from_slice("command", bytes)? {
-            Self::Newer(_) => Err(DecodeError::new("command", "reserved variant")),
-            known => Ok(known),
+        match codec::from_slice("command", bytes) {
+            Ok(Self::Newer(_)) => Err(DecodeError::new("command", "reserved variant")),
+            Ok(known) => Ok(known),
+            Err(error) => ExtendedCommand::decode(bytes).map(Self::from).map_err(|_| error),
         }
     }
 }

@@ -45,7 +45,7 @@ pub enum Family {
     RequestRing = 16,
     /// Image reference to [`DesiredRecord`](crate::DesiredRecord).
     Desired = 17,
-    /// The one [`WantedRecord`](crate::WantedRecord).
+    /// The one [`WantedRecord`](crate::WantedRecord), and the [`Recall`](crate::Recall)s.
     Wanted = 18,
     /// `host/name` to [`Visibility`](crate::Visibility).
     Visibilities = 19,

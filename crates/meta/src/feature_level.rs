@@ -42,8 +42,10 @@ impl FeatureLevel {
     /// An earlier version of a tag can be released on its own, a grant can have several logins, and the zones decide
     /// which nodes vote.
     pub const VERSIONS: Self = Self(13);
+    /// Images can be recalled.
+    pub const RECALLS: Self = Self(14);
     /// The highest level that this version supports.
-    pub const SUPPORTED: Self = Self::VERSIONS;
+    pub const SUPPORTED: Self = Self::RECALLS;
 
     /// Returns the level with that number.
     pub const fn new(level: u32) -> Self {

@@ -53,6 +53,7 @@ pub use command::{
     EarlierVersion, FRESHNESS_BYTES_MAX, FURTHER_LOGINS_MAX, FurtherLogin, Merge, MergeStep, MergedLink, MergedObject,
     NoteOnlyCopy, NoteSaves, ReleaseVersions, SAVES_MAX, SetTagRules, TAG_RULES_MAX,
 };
+pub use command::{ExtendedCommand, RECALL_TEXT_BYTES_MAX, RECALLS_AT_ONCE_MAX};
 pub use deprecated::*;
 pub use envelope::Envelope;
 pub use family::Family;
@@ -68,7 +69,7 @@ pub use record::{
     Addresses, BlobHome, BlobRecord, BlobReference, BlobState, CandidateSeen, ChildReference, ClusterRecord,
     ClusterSize, CollectionRecord, Completeness, CredentialRecord, DesiredRecord, GrantRecord, InvalidObjectName,
     LayoutRecord, Lookup, LookupAnswer, LooseObjectRecord, ManifestRecord, ManifestReferences, NodeAccessRecord,
-    NodeRecord, ObjectName, ObjectStoreRecord, OnlyCopy, OnlyCopyReason, Platform, Removal, RemovalReason,
+    NodeRecord, ObjectName, ObjectStoreRecord, OnlyCopy, OnlyCopyReason, Platform, Recall, Removal, RemovalReason,
     RepositoryRecord, StoreClaim, TAG_HISTORY_MAX, TagHistoryEntry, TagRecord, TagRule, TagRules, TagSettings, Usage,
     Visibility, Walk, WalkStep, WantedRecord,
 };

@@ -3,6 +3,8 @@
 //! The plan reads the other state family by family, so its memory does not depend on the number of images. Each step
 //! needs only earlier steps, and can be repeated: an interrupted merge leaves a valid state, and is restarted.
 
+use std::collections::BTreeMap;
+
 use oci::{Digest, ImageReference, Repository};
 
 use crate::apply::NESTING_MAX;
@@ -14,10 +16,12 @@ use crate::command::{
 use crate::family::Family;
 use crate::feature_level::FeatureLevel;
 use crate::id::RepositoryId;
+use crate::mutation::Mutation;
 use crate::read::{Entry, Read, ReadError, for_each_entry};
 use crate::record::{
-    BlobRecord, Completeness, DesiredRecord, GrantRecord, Lookup, LookupAnswer, ManifestRecord, ManifestUse, Record,
-    TagRecord, TagRules, Usage, Visibility, bad_key, split_grant_key, split_link_key, text_of_key,
+    BlobRecord, Completeness, DesiredRecord, GrantRecord, Lookup, LookupAnswer, ManifestRecord, ManifestUse, Recall,
+    RecallChanges, Record, TagRecord, TagRules, Usage, Visibility, bad_key, split_grant_key, split_link_key,
+    text_of_key,
 };
 use crate::view::{self, Links, links};
 
@@ -131,6 +135,47 @@ impl Plan {
         }
         Ok(self.granted.as_ref() == Some(repository))
     }
+}
+
+/// Returns the recalls of `theirs` that `ours` lacks and cannot have lifted: `theirs` is another cluster, or a later state
+/// of the same one. Controllers set all recalls themselves.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn missing_recalls(theirs: &impl Read, ours: &impl Read) -> Result<Vec<Recall>, ReadError> {
+    let [their_id, our_id] = [view::cluster(theirs)?, view::cluster(ours)?].map(|one| one.map(|one| one.storage_id));
+    let is_own_past = their_id == our_id && view::recall_changes(theirs)? <= view::recall_changes(ours)?;
+    let mut missing = Vec::new();
+    if is_own_past || view::has_controller(ours)? {
+        return Ok(missing);
+    }
+    for recall in view::recalls(theirs)? {
+        if view::recall(ours, &recall.digest)?.is_none() {
+            missing.push(recall);
+        }
+    }
+    Ok(missing)
+}
+
+/// Returns the changes that give a backup, which is to replace the state `present`, the recalls that a merge would leave.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn carry_recalls(backup: &impl Read, present: &impl Read) -> Result<Vec<Mutation>, ReadError> {
+    let change = |key, value| Mutation {
+        family: Recall::FAMILY,
+        key,
+        value,
+    };
+    let dropped = view::recalls(backup)?.into_iter();
+    let mut records: BTreeMap<_, _> = dropped.map(|recall| (Recall::key(&recall.digest), None)).collect();
+    for recall in [view::recalls(present)?, missing_recalls(backup, present)?].concat() {
+        records.insert(Recall::key(&recall.digest), Some(recall.to_value()));
+    }
+    if let Some(n_changes) = view::recall_changes(present)?.max(view::recall_changes(backup)?) {
+        records.insert(RecallChanges::KEY.to_vec(), Some(RecallChanges(n_changes).to_value()));
+    }
+    Ok(records.into_iter().map(|(key, value)| change(key, value)).collect())
 }
 
 /// Returns the namespaces and repositories of the working grants that `theirs` has and `ours` lacks.

@@ -11,6 +11,7 @@ mod manifest;
 mod node;
 mod object;
 mod only_copy;
+mod recall;
 mod reference;
 mod removal;
 mod repository;
@@ -35,6 +36,7 @@ pub use manifest::{Completeness, ManifestRecord};
 pub use node::{Addresses, NodeRecord};
 pub use object::{BlobHome, InvalidObjectName, LooseObjectRecord, ObjectName, ObjectStoreRecord, StoreClaim};
 pub use only_copy::{OnlyCopy, OnlyCopyReason};
+pub use recall::Recall;
 pub use reference::{BlobReference, ChildReference, ManifestReferences, Platform};
 pub use removal::{Removal, RemovalReason};
 pub use repository::RepositoryRecord;
@@ -47,6 +49,7 @@ pub(crate) use link::{
     LinkKind, PublicIn, link_key, referrer_key, referrer_prefix, split_link_key, split_referrer_key,
 };
 pub(crate) use node::nonce_key;
+pub(crate) use recall::RecallChanges;
 pub(crate) use reference::{Held, ReferenceKey};
 pub(crate) use repository::{repository_name_key, repository_name_prefix};
 pub(crate) use request::{RequestRecord, request_key, ring_key};

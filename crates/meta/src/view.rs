@@ -4,6 +4,7 @@ mod access;
 pub mod completeness;
 pub(crate) mod links;
 mod objects;
+mod recalls;
 mod tag_rules;
 mod usage;
 
@@ -29,11 +30,12 @@ pub use objects::{
     blob_home, bootstrap_set, is_object_known, is_uploading, list_loose_objects, loose_object, needs_copies,
     object_store, record_needs_copies, uploads_of,
 };
+pub use recalls::{descendants, pulled_digest, recall, recall_changes, recall_of, recall_of_image, recalls, related};
 pub use tag_rules::{is_frozen, repositories_with_rules, served_digest, tag_by_name, tag_rules, tag_settings};
 pub use usage::{
     DigestImageCursor, DigestImages, Keeper, collection, has_controller, images_of_blob, is_attached, is_blob_named,
-    is_image, is_lone_blob, keepers, keepers_of_blob, last_collection, last_removal, list_digest_images, must_stay,
-    only_copies, only_copy, removals, repositories_of_blob, uptime_s, usage,
+    is_image, is_lone_blob, keepers, keepers_of_blob, last_collection, last_removal, list_digest_images, may_remove,
+    must_stay, only_copies, only_copy, removals, repositories_of_blob, uptime_s, usage,
 };
 pub(crate) use usage::{can_be_image, uses_in};
 

@@ -33,6 +33,8 @@ pub enum Kind {
     Wanted,
     /// It is a signature or another artifact about a cached image, and stays as long as that image.
     Attachment,
+    /// It is recalled, and stays as evidence until somebody removes it.
+    Recalled,
     /// It was pulled or loaded.
     Pulled,
     /// Only its CachedImage keeps it, and the controllers offer to delete that object.
@@ -123,7 +125,8 @@ impl Image {
     /// Whether it waits for space: it lacks blobs, and is wanted or was pulled recently. Other images may be evicted
     /// for it.
     pub(crate) fn is_waiting(&self, rules: &Rules, now_s: u64) -> bool {
-        let is_recent = self.kind != Kind::Removed && self.unused_s(now_s) < rules.waiting_s();
+        let is_recent =
+            !matches!(self.kind, Kind::Removed | Kind::Recalled) && self.unused_s(now_s) < rules.waiting_s();
         self.cached != Cached::Complete && (self.kind == Kind::Wanted || is_recent)
     }
 
@@ -141,7 +144,7 @@ impl Image {
     pub(crate) fn rank(&self, rules: &Rules, now_s: u64) -> Option<Rank> {
         let is_in_use = self.is_in_use(rules, now_s);
         match self.kind {
-            Kind::Wanted | Kind::Attachment => None,
+            Kind::Wanted | Kind::Attachment | Kind::Recalled => None,
             Kind::Removed => Some(Rank::Removed),
             // A recent leftover may belong to a load that is still running.
             Kind::Leftover => (!is_in_use).then_some(Rank::Useless),

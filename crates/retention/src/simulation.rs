@@ -39,6 +39,8 @@ enum Defect {
     UncheckedLayers,
     /// Each eviction takes all unused images, long before the disks are full.
     EvictsTooMuch,
+    /// A recalled image counts as any other.
+    EvidenceGoes,
 }
 
 /// The state of one simulated year.
@@ -134,9 +136,31 @@ impl Year {
                 self.cache.remove(name, self.now);
                 self.checker.note_removal(name);
             }
+            Action::Recall(service) => {
+                if let Some((evidence, build)) = self.cache.recall(service, self.now) {
+                    self.checker.note_recall(evidence, build);
+                }
+            }
+            Action::EndRecall { is_lifted } => self.end_recall(is_lifted),
             Action::Quota(percent) => self.cache.set_quota(percent),
             Action::Gc => {}
             Action::Observe => self.checker.observe(&self.cache, &self.registries),
+        }
+    }
+
+    fn end_recall(&mut self, is_lifted: bool) {
+        let mut kept = self
+            .cache
+            .recalls
+            .keys()
+            .filter(|name| self.cache.records.contains_key(name));
+        match kept.next().copied() {
+            Some(evidence) if is_lifted => {
+                self.cache.recalls.remove(&evidence);
+                self.checker.note_lift(evidence);
+            }
+            Some(evidence) => self.act(Action::Remove(evidence)),
+            None => {}
         }
     }
 
@@ -192,6 +216,7 @@ fn simulation_finds_each_defect() {
         (Defect::VersionsFirst, "previous version"),
         (Defect::UncheckedLayers, "is lost"),
         (Defect::EvictsTooMuch, "hit rate"),
+        (Defect::EvidenceGoes, "is evidence"),
     ] {
         let fault = SEEDS.into_iter().find_map(|seed| run(seed, Some(defect)).err());
         println!("{defect:?}: {fault:?}");

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use oci::{ManifestError, RawManifest};
 
 use super::transaction::Transaction;
-use super::{Refusal, links, references, tags, usage};
+use super::{Refusal, links, recalls, references, tags, usage};
 use crate::command::{ManifestContent, PutManifest, references_max};
 use crate::family::Family;
 use crate::outcome::MANIFEST_INLINE_BYTES_MAX;
@@ -43,7 +43,7 @@ pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Re
 }
 
 /// Stores a manifest for the first time.
-pub(super) fn store<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Result<ManifestRecord, Rejected> {
+pub(super) fn store<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Result<ManifestRecord, Refusal> {
     let manifest = match &command.content {
         ManifestContent::Inline { bytes } => {
             let manifest = read_inline(command, bytes)?;
@@ -54,9 +54,10 @@ pub(super) fn store<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> 
         ManifestContent::Blob { size, references } => read_blob(command, *size, references)?,
     };
     if manifest.references.count() > references_max(tx.cluster()?.feature_level) {
-        return Err(Rejected::ManifestUnreadable);
+        return Err(Rejected::ManifestUnreadable.into());
     }
     references::insert(tx, &command.digest, &manifest);
+    recalls::note_manifest(tx, &command.digest)?;
     Ok(manifest)
 }
 

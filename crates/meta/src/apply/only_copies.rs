@@ -17,7 +17,7 @@ pub(super) fn note<R: Read>(tx: &mut Transaction<R>, command: &NoteOnlyCopy) -> 
         return Err(Rejected::ReferenceNotCanonical.into());
     }
     match command.reason {
-        Some(reason) if view::is_image(tx, image)? => {
+        Some(reason) if view::is_image(tx, image)? && view::recall_of_image(tx, image)?.is_none() => {
             let since_ms = view::only_copy(tx, image)?.map_or(tx.now_ms(), |before| before.since_ms);
             tx.put(&OnlyCopy::key(image), &OnlyCopy { reason, since_ms });
         }

@@ -103,12 +103,12 @@ pub(super) fn note_use<R: Read>(tx: &mut Transaction<R>, image: &ImageReference)
     Ok(())
 }
 
-/// Records that an image need not be kept any more, unless it is desired or frozen.
+/// Records that an image need not be kept any more, if it [may be removed](view::may_remove).
 pub(super) fn release<R: Read>(tx: &mut Transaction<R>, image: &ImageReference) -> Result<(), ReadError> {
     let Some(repository) = tracked_repository(tx, image)? else {
         return Ok(());
     };
-    if view::must_stay(tx, image)? {
+    if !view::may_remove(tx, image)? {
         return Ok(());
     }
     if reasons_add_up(tx) {

@@ -78,11 +78,28 @@ pub fn has_controller(state: &impl Read) -> Result<bool, ReadError> {
     Ok(view::wanted(state)?.list > 0)
 }
 
-/// Whether an image is desired or frozen, so that it is never removed.
+/// Whether an image is desired or frozen, so that it is never deleted. That does not hold for a recalled image that
+/// somebody has removed.
 ///
 /// # Errors
 /// [`ReadError`].
 pub fn must_stay(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
+    if !is_wanted(state, image)? {
+        return Ok(false);
+    }
+    Ok(view::recall_of_image(state, image)?.is_none()
+        || usage(state, image)?.is_none_or(|usage| usage.released_at_s.is_none()))
+}
+
+/// Whether a user may remove an image: it is neither desired nor frozen, or it is recalled.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn may_remove(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
+    Ok(!is_wanted(state, image)? || view::recall_of_image(state, image)?.is_some())
+}
+
+fn is_wanted(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
     Ok(view::desired(state, image)?.is_some() || view::is_frozen(state, image)?)
 }
 

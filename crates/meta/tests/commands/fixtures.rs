@@ -21,6 +21,7 @@ use oci::ImageReference;
 use crate::replica::{
     Replica, addresses, commit, complete, envelope, generation, init, layout, promote, put, raising_to, register,
 };
+use crate::stories_recalls::{lift, recall};
 use crate::stories_tag_rules::{rule, seen, set_rules};
 use crate::universe::{blob, image, image_with, index, large_image, repository, tag};
 
@@ -495,6 +496,23 @@ fn script_of_level_9() -> Vec<Command> {
         put(Lookup::Referrers(String::new()), None),
     ]);
     script
+}
+
+#[test]
+fn recalls_keep_their_bytes() {
+    let [recalled, lifted, child] = [b"1", b"2", b"3"].map(|text| oci::Digest::sha256(text));
+    let mut named = meta::Recall::new(recalled, "GHSA-1".to_owned());
+    (named.repository, named.children) = (Some(repository(0).to_string()), vec![child]);
+    let envelopes = [
+        envelope(100, 1000, meta::ExtendedCommand::PutRecalls(vec![named]).into()),
+        envelope(101, 1000, recall(&lifted)),
+        envelope(102, 1000, lift(&lifted)),
+    ];
+    let mut replica = Replica::raised();
+    apply_all(&mut replica, &envelopes);
+    let mut lines = record_lines(&replica, |family| family == Family::Wanted);
+    lines.extend(envelopes.iter().map(|one| line(&[one.command.name()], &one.encode())));
+    assert_same(&lines, include_str!("fixtures/records-level-14.txt"));
 }
 
 /// A script that continues after [`script_of_level_9`], with each step of a merge.

@@ -21,6 +21,7 @@ mod stories_nodes;
 mod stories_objects;
 mod stories_proofs;
 mod stories_protocol;
+mod stories_recalls;
 mod stories_tag_rules;
 mod stories_tags;
 mod universe;

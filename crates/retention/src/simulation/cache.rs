@@ -41,6 +41,8 @@ pub(super) struct Pull {
 pub(super) struct Cache {
     pub(super) records: BTreeMap<Name, Record>,
     pub(super) stored: BTreeSet<Layer>,
+    /// The recalled builds, by the names of their evidence.
+    pub(super) recalls: BTreeMap<Name, Build>,
     /// The space that the layers take on each disk.
     used: Vec<u64>,
     quota: u64,
@@ -89,6 +91,7 @@ impl Cache {
         let mut cache = Self {
             records: BTreeMap::new(),
             stored: BTreeSet::new(),
+            recalls: BTreeMap::new(),
             used: vec![0; if is_cluster { 3 } else { 1 }],
             quota: 0,
             refusal: None,
@@ -112,6 +115,9 @@ impl Cache {
         let is_frozen = record.is_some_and(|record| now < record.frozen_until);
         let delivered = registries.delivered(name).filter(|_| !is_frozen);
         let build = delivered.or(record.and_then(|record| record.serving))?;
+        if self.is_recalled(&build) {
+            return None;
+        }
         let record = self.records.entry(name).or_insert_with(|| Record::new(name));
         (record.usage.used_at_s, record.usage.released_at_s) = (now, None);
         record.candidate = (record.serving != Some(build)).then_some(build);
@@ -163,8 +169,9 @@ impl Cache {
 
     /// Freezes a tag at its previous version for half an hour. Returns whether the cache has that version.
     pub(super) fn roll_back(&mut self, name: Name, now: u64) -> bool {
+        let is_allowed = |(build, _): &(Build, u64)| !self.recalls.values().any(|recalled| recalled == build);
         let record = self.records.get_mut(&name);
-        let Some(record) = record.filter(|record| !record.versions.is_empty()) else {
+        let Some(record) = record.filter(|record| record.versions.first().is_some_and(is_allowed)) else {
             return false;
         };
         record.serve(record.versions[0].0, now);
@@ -195,6 +202,21 @@ impl Cache {
             record.pods_until = None;
             record.usage.released_at_s.get_or_insert(now);
         }
+    }
+
+    /// Recalls the build that is served for a service, and keeps it as an image by digest. Returns its name and the build.
+    pub(super) fn recall(&mut self, service: u64, now: u64) -> Option<(Name, Build)> {
+        let build = self.records.get(&Name::Service(service))?.serving?;
+        let name = Name::Digest(service, build.number);
+        let record = self.records.entry(name).or_insert_with(|| Record::new(name));
+        (record.serving, record.candidate, record.lost_since) = (Some(build), None, None);
+        (record.usage.used_at_s, record.usage.released_at_s) = (now, None);
+        self.recalls.insert(name, build);
+        Some((name, build))
+    }
+
+    pub(super) fn is_recalled(&self, build: &Build) -> bool {
+        self.recalls.values().any(|recalled| recalled == build)
     }
 
     /// Deletes the layers that no image has.

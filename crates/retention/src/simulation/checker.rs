@@ -36,6 +36,7 @@ struct History {
     is_removed: bool,
     /// Whether its registry has ever lacked it, so that the cache may still take it for an only copy.
     was_lost: bool,
+    was_recalled: bool,
 }
 
 /// The result of a year, in megabytes and in numbers of images.
@@ -48,11 +49,14 @@ pub(super) struct Figures {
     n_evicted: u64,
     n_only_copies_evicted: u64,
     n_rollbacks: u64,
+    n_recalls: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Checker {
     histories: BTreeMap<Name, History>,
+    /// The recalled builds, by the names of their evidence.
+    recalls: BTreeMap<Name, Build>,
     warned_at: Option<u64>,
     plain: PlainCache,
     figures: Figures,
@@ -92,6 +96,17 @@ impl Checker {
         self.figures.n_rollbacks += 1;
     }
 
+    pub(super) fn note_recall(&mut self, evidence: Name, build: Build) {
+        let history = self.histories.entry(evidence).or_default();
+        (history.was_recalled, history.is_removed) = (true, false);
+        self.recalls.insert(evidence, build);
+        self.figures.n_recalls += 1;
+    }
+
+    pub(super) fn note_lift(&mut self, evidence: Name) {
+        self.recalls.remove(&evidence);
+    }
+
     pub(super) fn note_warning(&mut self, is_warning: bool, now: u64) {
         self.warned_at = is_warning.then(|| self.warned_at.unwrap_or(now));
     }
@@ -122,6 +137,9 @@ impl Checker {
         }
         if deletion.version.is_none() && now < history.wanted_until {
             return Err(format!("{name:?} is deleted, but it is pinned or has a pod"));
+        }
+        if self.recalls.contains_key(&name) && !history.is_removed {
+            return Err(format!("{name:?} is deleted, but it is evidence"));
         }
         if history.is_removed && !deletion.is_for_space {
             return Ok(());
@@ -167,7 +185,7 @@ impl Checker {
             let is_lost = !matches!(registries.content(*name), AtSource::Intact(_));
             history.was_lost |= is_lost;
             let is_genuine = history.pulled_at.is_some() || matches!(name, Name::Loaded(_));
-            if (is_lost && is_genuine) || registries.now < history.wanted_until {
+            if (is_lost && (is_genuine || history.was_recalled)) || registries.now < history.wanted_until {
                 protected.extend(record.serving.iter().flat_map(|build| build.layers));
             }
         }
@@ -179,7 +197,9 @@ impl Checker {
         for (name, record) in &cache.records {
             match *name {
                 Name::Service(number) => *n_earlier.entry(number).or_default() += record.versions.len(),
-                Name::Digest(number, _) if self.history(*name).pulled_at.is_none() => {
+                Name::Digest(number, _)
+                    if self.history(*name).pulled_at.is_none() && !self.history(*name).was_recalled =>
+                {
                     *n_earlier.entry(number).or_default() += 1
                 }
                 _ => {}
@@ -210,7 +230,7 @@ impl Checker {
         if figures.hits * 10 < figures.plain_hits * 9 {
             return Err(format!("the hit rate is too low: {figures}"));
         }
-        if figures.n_evicted < 500 || figures.n_rollbacks == 0 {
+        if figures.n_evicted < 500 || figures.n_rollbacks == 0 || figures.n_recalls == 0 {
             return Err(format!("the year has tested too little: {figures}"));
         }
         Ok(figures)
@@ -218,10 +238,11 @@ impl Checker {
 
     /// Returns a complete image that was last used before `at`, and that its registry has had all the time.
     fn replaceable(&self, cache: &Cache, registries: &Registries, at: u64) -> Option<Name> {
+        let is_allowed = |build: Build| !self.recalls.values().any(|recalled| *recalled == build);
         let mut complete = cache
             .records
             .iter()
-            .filter(|(_, record)| record.serving.is_some() && record.candidate.is_none());
+            .filter(|(_, record)| record.serving.is_some_and(is_allowed) && record.candidate.is_none());
         let found = complete.find(|(name, record)| {
             let history = self.history(**name);
             let is_intact = matches!(registries.content(**name), AtSource::Intact(_)) && !history.was_lost;
@@ -257,13 +278,14 @@ impl fmt::Display for Figures {
         let percent = |part: u64| 100.0 * part as f64 / self.pulled as f64;
         write!(
             f,
-            "hits {:.1} % (plain LRU {:.1} %), downloads {:.1} % of direct pulls, {} evictions, {} of only copies, {} rollbacks",
+            "hits {:.1} % (plain LRU {:.1} %), downloads {:.1} % of direct pulls, {} evictions, {} of only copies, {} rollbacks, {} recalls",
             percent(self.hits),
             percent(self.plain_hits),
             percent(self.downloaded),
             self.n_evicted,
             self.n_only_copies_evicted,
-            self.n_rollbacks
+            self.n_rollbacks,
+            self.n_recalls
         )
     }
 }

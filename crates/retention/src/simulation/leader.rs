@@ -83,7 +83,10 @@ impl Leader {
             delayed_through_s: None,
         };
         let mut scan = self.planner.scan(purpose, now);
-        let described = cache.records.values().flat_map(|record| self.describe(record, now));
+        let described = cache
+            .records
+            .values()
+            .flat_map(|record| self.describe(record, cache, now));
         let described: Vec<(Image, Vec<Build>)> = described.collect();
         described.iter().for_each(|(image, _)| scan.add(image));
         let mut inventory = scan.end();
@@ -125,8 +128,11 @@ impl Leader {
     }
 
     /// Returns an image and its earlier versions, each with its builds, the newest first.
-    fn describe(&self, record: &Record, now: u64) -> Vec<(Image, Vec<Build>)> {
+    fn describe(&self, record: &Record, cache: &Cache, now: u64) -> Vec<(Image, Vec<Build>)> {
+        let is_recalled = record.serving.is_some_and(|build| cache.is_recalled(&build));
+        let is_evidence = is_recalled && self.defect != Some(Defect::EvidenceGoes);
         let kind = match record.pods_until {
+            _ if is_evidence && record.usage.released_at_s.is_none() => Kind::Recalled,
             _ if record.is_wanted(now) => Kind::Wanted,
             _ if record.usage.released_at_s.is_some() => Kind::Removed,
             _ if record.is_leftover => Kind::Leftover,

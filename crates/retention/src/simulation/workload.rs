@@ -19,6 +19,12 @@ pub(super) enum Action {
     /// An image is loaded from an archive, which may be damaged.
     Load(Name, bool),
     Remove(Name),
+    /// The build that a service has now is recalled.
+    Recall(u64),
+    /// A recall is lifted, or else its evidence is removed.
+    EndRecall {
+        is_lifted: bool,
+    },
     Gc,
     /// The quota becomes this percentage of the first one.
     Quota(u64),
@@ -93,6 +99,10 @@ impl Workload {
             19..22 => Action::Remove(self.public()),
             22 => Action::Gc,
             23 => Action::Quota(self.0.u64(70..150)),
+            24..26 => Action::Recall(self.0.u64(..N_SERVICES)),
+            26..28 => Action::EndRecall {
+                is_lifted: self.0.bool(),
+            },
             _ => return,
         };
         actions.push((at, action));

@@ -1,5 +1,5 @@
 //! Adapts a backup that replaces the state. The images come from the backup, while the object store, the cluster size,
-//! the grants and the logical time keep their current values.
+//! the grants, the recalls and the logical time keep their current values.
 
 use std::io;
 
@@ -21,6 +21,10 @@ pub(super) fn keep(backup: &RocksState, present: Option<&LatestReader>) -> io::R
     clear(backup, Family::Layout)?;
     clear(backup, Family::LooseObjects)?;
     if let Some(present) = present {
+        commit(
+            backup,
+            meta::merge::carry_recalls(&backup.latest(), present).map_err(other)?,
+        )?;
         copy(present, backup, Family::BootstrapBlobs)?;
         rewrite(present, backup, Family::Layout, |(key, value)| {
             let LayoutRecord { size, .. } = minicbor::decode(&value).map_err(other)?;
