@@ -7,6 +7,8 @@ const PROTOS: &[&str] = &[
     "proto/kuik/v1/control.proto",
     "proto/kuik/v1/transfer.proto",
 ];
+/// The calls that were added after the release of the package `kuik.v1`.
+const EXTENDED: &str = "proto/kuik/v1/extended/extended.proto";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
@@ -15,5 +17,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let descriptors = protox::compile(PROTOS, ["proto"])?;
     tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .generate_default_stubs(true)
+        .type_attribute(".", "#[non_exhaustive]")
+        .compile_fds(protox::compile([EXTENDED], ["proto"])?)?;
     Ok(())
 }

@@ -2,7 +2,8 @@
 
 pub(crate) mod authorization;
 mod caller;
-mod control;
+pub(crate) mod control;
+pub(crate) mod extended;
 pub(crate) mod metrics;
 mod object_store;
 mod peer;

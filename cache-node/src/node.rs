@@ -32,6 +32,7 @@ use tokio::sync::watch;
 
 use crate::api::ControlParts;
 use crate::api::authorization::ProxyRoutes;
+use crate::api::extended::ExtendedParts;
 use crate::api::metrics::start_gauges;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::Registry;
@@ -42,6 +43,7 @@ use crate::config::Config;
 use crate::object_store;
 use crate::peers::PeerUrlError;
 use crate::pull::blobs::Blobs;
+use crate::pull_log::PullLog;
 use crate::replicas::extra::OwnReplicas;
 
 use crate::membership::catch_up::{self, CatchUp};
@@ -120,6 +122,7 @@ struct Member {
     control: Arc<OnceLock<Arc<ControlParts>>>,
     traffic: Arc<OnceLock<Arc<TrafficMeter>>>,
     transfer: TransferApi,
+    extended: Arc<OnceLock<ExtendedParts>>,
 }
 
 /// Starts a cache node. Returns once its ports are open. The node then joins the cluster in the background, and becomes
@@ -261,6 +264,7 @@ impl Starting {
             self.shutdown.prepare_by(lifecycle.stop());
         }
         let traffic = TrafficMeter::start(&self.config.data_dir, base.sources.client().clone(), &self.workers).await;
+        let pulls = PullLog::start(&self.config.data_dir, base.metadata.clone(), &self.workers).await;
         let Domain {
             blobs,
             copies,
@@ -272,7 +276,8 @@ impl Starting {
             redacted,
             inventory,
             transfer,
-        } = Domain::start(&self.config, &base, disk, &traffic);
+            extended,
+        } = Domain::start(&self.config, &base, disk, &traffic, pulls);
         start_gauges(reports, &self.workers);
         if let Some(port) = shared_socket.zip(shared_port) {
             shared_server::start(port, Arc::clone(&registry), self.limits(), &self.shutdown)?;
@@ -285,6 +290,7 @@ impl Starting {
         self.member.reports.set(redacted).ok();
         self.member.control.set(control).ok();
         self.member.transfer.set(transfer);
+        self.member.extended.set(extended).ok();
         base.peers.view().settle().await;
         if let Some(catch_up) = catch_up {
             catch_up.run(&base.metadata, (inventory, &base.peers), &self.gate).await;

@@ -19,8 +19,8 @@ use upstream::RegistryClient;
 
 use self::history::{History, Place};
 use self::rate_limits::RateLimitGauges;
-use self::saved::SavedHistory;
 use crate::clock::now_ms;
+use crate::saved_file::SavedFile;
 use crate::worker::Workers;
 
 /// The traffic of this node.
@@ -49,15 +49,15 @@ struct Counters {
 impl TrafficMeter {
     /// Reads the history from `data_dir`, and starts the workers that save it and export the rate limits of `client`.
     pub(crate) async fn start(data_dir: &Path, client: RegistryClient, workers: &Workers) -> Arc<Self> {
-        let saved = SavedHistory::new(data_dir);
+        let file = SavedFile::new(data_dir.join(saved::FILE));
         let mut counts = Counts {
-            history: saved.read(now_s()).await,
+            history: saved::read(&file, now_s()).await,
             counters: Vec::new(),
         };
         counts.register_counters();
         let counts = Mutex::new(counts);
         let meter = Arc::new(Self { counts, client });
-        saved.start_saving(&meter, workers);
+        file.start_saving(&meter, workers);
         workers.start(RateLimitGauges::new(Arc::clone(&meter)));
         meter
     }

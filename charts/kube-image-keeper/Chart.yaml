@@ -36,6 +36,11 @@ annotations:
       name: prefetches.kuik.enix.io
       displayName: Prefetch
       description: Images that nodes pull through the cache before a pod needs them
+    - kind: Recall
+      version: v1alpha1
+      name: recalls.kuik.enix.io
+      displayName: Recall
+      description: Images that kuik supplies to nobody, such as malicious ones
   artifacthub.io/crdsExamples: |
     - apiVersion: kuik.enix.io/v1alpha1
       kind: CachedImage

@@ -112,9 +112,9 @@ freshness:
 logFormat: json
 
 crds:
-  # -- Installs and upgrades the three CRDs: CachedImage, Repository and Prefetch
+  # -- Installs and upgrades the CRDs: CachedImage, Repository, Prefetch and Recall
   install: true
-  # -- Keeps the CRDs, and with them all CachedImages, Repositories and Prefetches, when the release is uninstalled
+  # -- Keeps the CRDs, and with them all their objects, when the release is uninstalled
   keep: true
 
 rbac:

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use node_client::{ControlNode, ControlNodes, Failover};
+use proto::extended::SetRecallsRequest;
 use proto::v1::control_client::ControlClient;
 use proto::v1::{
     Admission, AdmitRequest, ChangeDesiredRequest, GrantReply, GrantRequest, ListGrantsRequest, PlaceReply,
@@ -161,6 +162,23 @@ impl CacheNodes {
         Ok(list)
     }
 
+    /// Sets all recalls, and returns the resulting list as JSON.
+    pub(crate) async fn set_recalls(&self, request: SetRecallsRequest) -> Result<String, CacheNodesError> {
+        let send = |node: ControlNode| {
+            let request = with_deadline(request.clone());
+            async move {
+                match node.extended().set_recalls(request).await {
+                    Err(status) if status.code() == Code::Unimplemented => {
+                        Err(Status::unavailable("it runs an earlier version: complete the upgrade"))
+                    }
+                    reply => Ok(reply?.into_inner().json),
+                }
+            }
+        };
+        self.call_nodes(|status| status.code() == Code::FailedPrecondition, send)
+            .await
+    }
+
     /// Deletes a grant.
     pub(crate) async fn revoke(&self, namespace: &str, repository: &str) -> Result<(), CacheNodesError> {
         let send = |mut client: ControlClient<Channel>| {
@@ -261,8 +279,19 @@ impl CacheNodes {
     where
         F: Future<Output = Result<T, Status>>,
     {
+        self.call_nodes(is_final, |node| send(node.client)).await
+    }
+
+    async fn call_nodes<T, F>(
+        &self,
+        is_final: fn(&Status) -> bool,
+        send: impl Fn(ControlNode) -> F,
+    ) -> Result<T, CacheNodesError>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
         let send = &send;
-        let call = |node: ControlNode| async move { (node.ordinal, send(node.client).await) };
+        let call = |node: ControlNode| async move { (node.ordinal, send(node).await) };
         let mut calls = Failover::new(self.in_order().into_iter().map(call), None);
         let mut last = CacheNodesError::NotConnected;
         while let Some((ordinal, result)) = calls.next().await {

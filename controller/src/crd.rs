@@ -1,4 +1,4 @@
-//! The custom resources CachedImage, Repository and Prefetch, group `kuik.enix.io`, and their CRDs as YAML.
+//! The custom resources CachedImage, Repository, Prefetch and Recall, group `kuik.enix.io`, and their CRDs as YAML.
 //!
 //! CachedImage and Repository have the kinds, short names, fields and printed columns of kube-image-keeper v1. Their
 //! new fields are optional, and are printed in wide output only.
@@ -6,6 +6,7 @@
 mod cached_image;
 mod prefetch;
 mod problem;
+mod recall;
 mod repository;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -18,6 +19,7 @@ pub use cached_image::{
 pub use prefetch::{MissingOnNode, Prefetch, PrefetchSpec, PrefetchStatus, PrefetchedImage, WorkloadSelector};
 pub(crate) use problem::Problem;
 pub use proto::object_names::ANNOTATION_FORCE_UPDATE;
+pub(crate) use recall::Recall;
 pub use repository::{Repository, RepositorySpec, RepositoryStatus, TagRule};
 
 /// Label of a CachedImage with the name of its Repository, hashed if it is too long for a label.
@@ -29,7 +31,7 @@ pub const FINALIZER_REPOSITORY_V1: &str = "repository.kuik.enix.io/finalizer";
 /// Finalizer that v1.0 to v1.2 left on pods.
 pub const FINALIZER_POD_V1: &str = "pod.kuik.enix.io/finalizer";
 
-/// Returns the custom resource definitions, with or without validation rules.
+/// Returns the definitions of CachedImage, Repository and Prefetch, with or without validation rules.
 ///
 /// The rules are written in CEL, which API servers before 1.25 refuse.
 pub fn definitions(rules: bool) -> [CustomResourceDefinition; 3] {
@@ -42,12 +44,17 @@ pub fn definitions(rules: bool) -> [CustomResourceDefinition; 3] {
     definitions
 }
 
-/// Returns the custom resource definitions as YAML documents.
+/// Returns the [`definitions`], and those of the resources that were added later.
+pub fn all_definitions(rules: bool) -> Vec<CustomResourceDefinition> {
+    definitions(rules).into_iter().chain([Recall::crd()]).collect()
+}
+
+/// Returns all custom resource definitions as YAML documents.
 ///
 /// # Errors
 /// Never in practice, as the definitions are plain data.
 pub fn print(rules: bool) -> Result<String, serde_yaml_ng::Error> {
-    let documents = definitions(rules)
+    let documents = all_definitions(rules)
         .iter()
         .map(serde_yaml_ng::to_string)
         .collect::<Result<Vec<_>, _>>()?;

@@ -32,6 +32,7 @@ mod node_disk;
 mod page;
 pub mod pki;
 mod plan;
+mod recalls;
 mod reconciler;
 mod run;
 mod self_test;

@@ -35,7 +35,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Print the custom resource definitions of CachedImage, Repository and Prefetch
+    /// Print the custom resource definitions of CachedImage, Repository, Prefetch and Recall
     Crds {
         /// Include validation rules, which need Kubernetes 1.25 or later
         #[arg(long)]

@@ -5,7 +5,7 @@
 //! missing only once its watch has delivered a complete list.
 
 pub(crate) mod action;
-mod condition;
+pub(crate) mod condition;
 mod desired;
 mod expiry;
 mod fallback;

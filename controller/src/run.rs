@@ -23,6 +23,7 @@ use crate::metrics;
 use crate::mirror_reports;
 use crate::pki::{Keeper, password};
 use crate::plan::Policy;
+use crate::recalls;
 use crate::reconciler::Reconciler;
 use crate::reconciler::executor::Executor;
 use crate::state::Change;
@@ -73,6 +74,13 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
         let secrets = Api::namespaced(client.clone(), &config.install.namespace);
         spawn(tasks, "page-password", password::keep(secrets, name));
     }
+    let recalls = recalls::keep_sending(
+        client.clone(),
+        config.install.clone(),
+        cache_nodes.clone(),
+        config.watch_lasts,
+    );
+    spawn(tasks, "recalls", recalls);
     let (changes_tx, changes) = mpsc::channel(CHANGES_MAX);
     follow_access_rules(&config, changes_tx.clone(), tasks);
     let last_pod_response = watches::start(

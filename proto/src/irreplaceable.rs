@@ -10,6 +10,10 @@ use crate::units::size;
 pub const REMOVING_ONLY_COPY: &str =
     "WARNING: the cache has the only copy. To keep it, pin it now: a full cache does not wait for the grace period";
 
+/// What the warnings about an only copy add.
+pub const MAY_BE_MALICIOUS: &str =
+    "A registry may delete an image on purpose, because it is malware: stop such an image with kuik recall";
+
 /// The unpinned images that their registries have lost or refuse, or for which they do not answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Irreplaceable {

@@ -11,7 +11,9 @@ pub mod object_store;
 pub mod pod;
 pub mod prefetch;
 pub mod prepared_restore;
+pub mod pulls;
 pub mod reason;
+pub mod recall;
 pub mod report;
 pub mod shared_machine;
 pub mod shortage;
@@ -46,4 +48,18 @@ pub mod v1 {
     )]
 
     tonic::include_proto!("kuik.v1");
+}
+
+/// The gRPC calls that were added after the release of [`v1`].
+#[cfg(feature = "grpc")]
+pub mod extended {
+    #![allow(
+        missing_docs,
+        unreachable_pub,
+        clippy::all,
+        clippy::unwrap_used,
+        clippy::clone_on_ref_ptr
+    )]
+
+    tonic::include_proto!("kuik.v1.extended");
 }

@@ -31,6 +31,8 @@ pub enum Reason {
     StillChecking,
     /// An image cannot be served, because only the object store has some of its blobs, and the object store is down.
     ObjectStoreDown,
+    /// An image is recalled, so kuik supplies it to nobody.
+    Recalled,
 }
 
 /// Each reason with the words by which versions before 0.4.0 express it. Those versions send no codes, and their messages
@@ -74,6 +76,7 @@ impl Reason {
             Self::ProxyUnusable => "[ProxyUnusable]",
             Self::StillChecking => "[StillChecking]",
             Self::ObjectStoreDown => "[ObjectStoreDown]",
+            Self::Recalled => "[Recalled]",
         }
     }
 }

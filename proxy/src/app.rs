@@ -30,6 +30,7 @@ use crate::metrics::v1::{self, HttpTotals};
 use crate::mirror_mode::{self, MirrorMode};
 use crate::missed_manifests::MissedManifests;
 use crate::pull::{DownloadTurns, Pull};
+use crate::recalls::Recalls;
 use crate::registry::ProxyRegistry;
 use crate::source_mirrors::WithoutCacheNodes;
 use crate::swarm::Swarms;
@@ -96,6 +97,12 @@ pub fn start(
     let (delegated_tokens, token_requests) = DelegatedTokens::new();
     let delegated_tokens = Arc::new(delegated_tokens);
     let authorizations: Arc<dyn DelegatedAuthorizations> = Arc::<DelegatedTokens>::clone(&delegated_tokens);
+    // In a pod, only the directory of the check socket can be written.
+    let recalls_file = config
+        .check_socket
+        .as_ref()
+        .unwrap_or(&config.file)
+        .with_file_name("recalls.json");
     let registries = RegistryClient::of(config.upstream);
     registries.start_reload(config.file, shutdown.tasks(Phase::Work));
     // The extra hop leaves a short time for the source registry after the cache nodes have timed out.
@@ -144,6 +151,7 @@ pub fn start(
         tag_versions: TagVersions::default(),
         delegated_tokens,
         missed_manifests: MissedManifests::default(),
+        recalls: Recalls::read(recalls_file, config.node_name.as_ref()),
         metrics,
         download_turns: DownloadTurns::default(),
         next_host_limit: config.next_host_after,
@@ -168,6 +176,20 @@ pub fn start(
     };
     let addresses = listener::serve(&registry, sockets, bounds, shutdown)?;
     start_background(&pull, &cluster_facts, token_requests, logins, shutdown);
+    let node_name = config
+        .node_name
+        .map(|name| name.as_bytes().to_vec())
+        .unwrap_or_default();
+    spawn_until_stopped(shutdown.tasks(Phase::Work), "recalls", async move {
+        let nodes = || {
+            Vec::from_iter(
+                pull.healthy_nodes(&node_name)
+                    .into_iter()
+                    .filter_map(|node| pull.cache_nodes.url(node)),
+            )
+        };
+        match pull.recalls.follow(pull.backends.node_client(), nodes).await {}
+    });
     gate.open();
     Ok(Proxy { addresses, mirror })
 }

@@ -247,7 +247,7 @@ fn verdict(backend: Backend, failure: Failure) -> Verdict {
         }
         // However many of its sources fail, the node's cached content is available.
         (Backend::Node(_), Failure::SourceFailed) => Verdict::Answered,
-        (_, Failure::Redirected(_)) => Verdict::Answered,
+        (_, Failure::Redirected(_) | Failure::Recalled) => Verdict::Answered,
         (_, Failure::Outdated | Failure::CacheMiss | Failure::NotFound | Failure::Denied | Failure::LoginNeeded) => {
             Verdict::Answered
         }

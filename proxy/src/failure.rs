@@ -24,6 +24,8 @@ pub(crate) enum Failure {
     Denied,
     /// The cache nodes serve a private repository only to a mirror request with a login.
     LoginNeeded,
+    /// The cache node refuses the image, because it is recalled.
+    Recalled,
     /// The cache node has the blob, but redirects the proxy to this other cache node, which is less busy.
     Redirected(Ordinal),
     /// The rules forbid requests to the source registry.

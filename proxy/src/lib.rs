@@ -21,6 +21,7 @@ pub mod mirror_files;
 mod mirror_mode;
 mod missed_manifests;
 mod pull;
+mod recalls;
 mod refusal;
 mod registry;
 mod source_mirrors;

@@ -105,7 +105,7 @@ impl Metrics {
             Outcome::Found(Backend::Node(_), Source::Peer) => &handles.found_at_node[1],
             Outcome::Found(Backend::Node(_), Source::Upstream) => &handles.found_at_node[2],
             Outcome::Refused(Refusal::NotFound) => &handles.refused[0],
-            Outcome::Refused(Refusal::Denied) => &handles.refused[1],
+            Outcome::Refused(Refusal::Denied | Refusal::Recalled) => &handles.refused[1],
             Outcome::Refused(Refusal::Unavailable) => &handles.refused[2],
             Outcome::Refused(Refusal::TimedOut) => &handles.refused[3],
             Outcome::Refused(Refusal::LoginNeeded) => &handles.refused[4],

@@ -2,7 +2,8 @@
 //!
 //! Guarantees:
 //! - A pull is refused only after a request to the source registry itself. The exceptions are that such a request is
-//!   impossible, that the cache nodes ask for a login, and that the client is a probe or has a next host.
+//!   impossible, that the cache nodes ask for a login, that the image is recalled, and that the client is a probe or has
+//!   a next host.
 //! - The bytes for the client were verified here, or by a cache node behind an authenticated link.
 //! - A tag never goes back to an older version while any backend knows a newer version.
 //! - A client with a next host gets an error after [`Pull::next_host_limit`], so that it tries that host.
@@ -42,6 +43,7 @@ use crate::delegated_tokens::DelegatedTokens;
 use crate::failure::Failure;
 use crate::metrics::{Metrics, Outcome};
 use crate::missed_manifests::MissedManifests;
+use crate::recalls::Recalls;
 use crate::refusal::Refusal;
 use crate::swarm::{Invitation, Swarms};
 use crate::tag_versions::{Judgement, TagVersions};
@@ -54,6 +56,7 @@ pub(crate) struct Pull<S> {
     pub(crate) tag_versions: TagVersions,
     pub(crate) delegated_tokens: Arc<DelegatedTokens>,
     pub(crate) missed_manifests: MissedManifests,
+    pub(crate) recalls: Recalls,
     /// `None` without peer exchange.
     pub(crate) peers: Option<Arc<Swarms>>,
     pub(crate) metrics: Metrics,
@@ -86,7 +89,16 @@ impl<S: BackendClient> Pull<S> {
                     search.failed(backend, Failure::Outdated);
                     behind.get_or_insert((backend, answer));
                 }
+                // The caller refuses it, with the reason.
+                Ok((_, answer)) if self.recalls.refusal(&answer.digest).is_some() => {
+                    self.refused(&search, Refusal::Recalled);
+                    return Ok(answer);
+                }
                 Ok((backend, answer)) => {
+                    if backend == Backend::Upstream && !request.continues_pull {
+                        self.recalls
+                            .note_fallback(&request.repository, &request.reference, &answer.digest);
+                    }
                     match backend {
                         Backend::Node(_) if !search.uses_tokens() => {}
                         Backend::Node(_) => self.delegated_tokens.request(&request.repository, Instant::now()),
@@ -99,7 +111,7 @@ impl<S: BackendClient> Pull<S> {
                     return Ok(self.answered(&search, backend, answer));
                 }
                 // No backend has a newer state: an old answer with a warning is better than none.
-                Err(_) if behind.is_some() => {
+                Err(refusal) if behind.is_some() && refusal != Refusal::Recalled => {
                     let (backend, mut answer) = behind.ok_or(Refusal::Unavailable)?;
                     answer.notes.warning = Some(Warning::Stale);
                     return Ok(self.answered(&search, backend, answer));

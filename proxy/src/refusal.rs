@@ -9,6 +9,8 @@ pub(crate) enum Refusal {
     Denied,
     /// The repository is private, and the mirror request has no login.
     LoginNeeded,
+    /// A cache node has answered that the image is recalled.
+    Recalled,
     /// No backend that could know was reachable, or all are busy: the client should try another host, or retry.
     Unavailable,
     /// Like `Unavailable`, but the cause was a timeout.

@@ -1,8 +1,8 @@
 //! Answers the read requests of the distribution protocol with [`Pull`]: turns names into repositories, and refusals
 //! into error documents.
 //!
-//! Guarantees that no answer of a backend reaches the client as "too many requests", and that only a mirror request
-//! for a private repository gets a challenge.
+//! Guarantees that no client gets a recalled digest, that no answer of a backend reaches the client as "too many
+//! requests", and that only a mirror request for a private repository gets a challenge.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use distribution::{
 use futures::StreamExt;
 use futures::stream;
 use node_client::Offer;
-use oci::{ByteRange, Repository, RepositoryName, SourceHost, only_host_and_port};
+use oci::{ByteRange, Digest, Repository, RepositoryName, SourceHost, only_host_and_port};
 use proto::reason::Reason;
 use tokio::time::Instant;
 
@@ -97,6 +97,13 @@ impl<S> ProxyRegistry<S> {
         ))
     }
 
+    fn check_recall(&self, digest: &Digest) -> Result<(), RegistryError> {
+        self.pull
+            .recalls
+            .refusal(digest)
+            .map_or(Ok(()), |why| Err(RegistryError::Denied { why }))
+    }
+
     fn next_host(&self, repository: &Repository) -> ClientFallback {
         if self.pull.breakers.slow_sources.contains(repository, Instant::now()) {
             ClientFallback::NextHostImmediately
@@ -154,6 +161,10 @@ impl<S: BackendClient> ProxyRegistry<S> {
 
 impl<S: BackendClient> Registry for ProxyRegistry<S> {
     async fn manifest(&self, query: ManifestQuery) -> Result<ManifestAnswer, RegistryError> {
+        query
+            .reference
+            .digest()
+            .map_or(Ok(()), |digest| self.check_recall(digest))?;
         let (repository, client) = self
             .resolve(&query.name, &query.context, RegistryError::ManifestUnknown)
             .await?;
@@ -167,6 +178,7 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
         };
         let result = self.pull.manifest(request).await;
         let result = result.map_err(|refusal| error(&self.pull, refusal, &repository, RegistryError::ManifestUnknown));
+        let result = result.and_then(|answer| self.check_recall(&answer.digest).map(|()| answer));
         let end = |answer: &ManifestAnswer| HttpEnd::found(answer.notes.source, false);
         self.totals
             .count(&repository.host, result.as_ref().map_or_else(HttpEnd::refused, end));
@@ -174,6 +186,7 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
     }
 
     async fn blob(&self, query: BlobQuery) -> Result<BlobAnswer, RegistryError> {
+        self.check_recall(&query.digest)?;
         let (repository, mut client) = self
             .resolve(&query.name, &query.context, RegistryError::BlobUnknown)
             .await?;
@@ -276,6 +289,9 @@ fn error<S: BackendClient>(
     match refusal {
         Refusal::NotFound => unknown,
         Refusal::Denied => RegistryError::Denied { why: why() },
+        Refusal::Recalled => RegistryError::Denied {
+            why: why_recalled(pull, repository),
+        },
         Refusal::LoginNeeded => RegistryError::LoginNeeded,
         Refusal::Unavailable => RegistryError::Unavailable {
             why: why(),
@@ -283,6 +299,21 @@ fn error<S: BackendClient>(
         },
         Refusal::TimedOut => RegistryError::Timeout { why: why() },
     }
+}
+
+/// Returns the cache node's explanation. A header has brought it in ASCII, so the proxy's own list is preferred.
+fn why_recalled<S: BackendClient>(pull: &Pull<S>, repository: &Repository) -> String {
+    let cause = pull.backends.failure_reasons(repository).nodes;
+    let Some(cause) = cause.filter(|cause| Reason::Recalled.is_in(cause)) else {
+        return format!(
+            "the image is recalled {}: kuik recall --list has the reason",
+            Reason::Recalled
+        );
+    };
+    let own = cause
+        .split(' ')
+        .find_map(|word| pull.recalls.refusal(&word.parse().ok()?));
+    own.unwrap_or_else(|| cause.to_string())
 }
 
 /// Explains which backend refused or failed, and why.

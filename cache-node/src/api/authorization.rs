@@ -1,9 +1,10 @@
 //! The endpoints for proxies beside the distribution protocol: the facts that every proxy needs, a delegated token
-//! with which a proxy can pull from the source registry itself, and the reports of peer exchange.
+//! with which a proxy can pull from the source registry itself, the list of recalls, and the reports of peer exchange.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use daemon::runtime::one_line;
 use distribution::{Body, Client, RequestContext, Routes};
 use http::request::Parts;
@@ -13,9 +14,11 @@ use hyper::body::Incoming;
 use meta::{FeatureLevel, Read, ReadError, view};
 use oci::{Repository, SourceHost};
 use proto::access::{AUTHORIZATION_PATH, AUTHORIZATION_SECONDS_MAX, FACTS_PATH, SourceAuthorization, TierFacts};
+use proto::recall::{ProxySync, SYNC_PATH};
 use proto::swarm::{Assignment, REPORT_INTERVAL, REPORT_PATH, Report};
 use raft::MetaHandle;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use upstream::RegistryClient;
 
@@ -23,6 +26,8 @@ use super::registry::Registry;
 use crate::access::hosts;
 use crate::access::read_access::{ReadAccess, Reader};
 use crate::peers::node_list;
+use crate::pull_log::PullLog;
+use crate::recalls::Recalls;
 use crate::zones::NodeZones;
 
 /// Timeout of the source's token server.
@@ -30,6 +35,8 @@ const TOKEN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Maximum size of a report, which has a few short names and numbers.
 const REPORT_BYTES_MAX: usize = 4096;
+/// Maximum size of a request for the recalls, which has the pulls that the proxy has served itself.
+const SYNC_BYTES_MAX: usize = 1 << 20;
 
 /// Serves the endpoints for proxies.
 pub(crate) struct ProxyRoutes {
@@ -39,6 +46,8 @@ pub(crate) struct ProxyRoutes {
     pub client: RegistryClient,
     pub registry: Arc<Registry>,
     pub zones: Arc<NodeZones>,
+    pub recalls: Arc<Recalls>,
+    pub pulls: Arc<PullLog>,
 }
 
 /// Why a request fails.
@@ -79,12 +88,20 @@ impl ProxyRoutes {
         if context.client != Client::TlsVerified {
             return Err(Refusal::NotAProxy);
         }
-        let body = timeout(REPORT_INTERVAL, Limited::new(body, REPORT_BYTES_MAX).collect()).await;
-        let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes());
-        let report: Option<Report> = body.and_then(|body| serde_json::from_slice(&body).ok());
-        let report = report.ok_or_else(|| Refusal::BadRequest("invalid report".to_owned()))?;
+        let report: Report = read_json(body, REPORT_BYTES_MAX).await?;
         let assignment = self.registry.report(context, &report).await;
         assignment.map_err(|error| Refusal::Unavailable(one_line(&error)))
+    }
+
+    async fn sync(&self, context: &RequestContext, body: Incoming) -> Result<Option<Bytes>, Refusal> {
+        // The port has no TLS only if the cluster has no certificates.
+        if context.client == Client::TlsAnonymous {
+            return Err(Refusal::NotAProxy);
+        }
+        let (ProxySync { version, pulls, .. }, node) =
+            (read_json(body, SYNC_BYTES_MAX).await?, context.node.as_deref());
+        self.pulls.add_from_proxy(node, pulls);
+        Ok(self.recalls.sync(node.unwrap_or_default(), version))
     }
 
     async fn authorization(&self, reader: &Reader, query: Option<&str>) -> Result<SourceAuthorization, Refusal> {
@@ -110,6 +127,13 @@ impl ProxyRoutes {
             server,
         })
     }
+}
+
+async fn read_json<T: DeserializeOwned>(body: Incoming, bytes_max: usize) -> Result<T, Refusal> {
+    let body = timeout(REPORT_INTERVAL, Limited::new(body, bytes_max).collect()).await;
+    let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes());
+    let document = body.and_then(|body| serde_json::from_slice(&body).ok());
+    document.ok_or_else(|| Refusal::BadRequest("invalid report".to_owned()))
 }
 
 /// Whether no cache node runs a version that would serve a mirror request by the access of its node.
@@ -138,7 +162,10 @@ fn repository_of(query: Option<&str>) -> Result<Repository, Refusal> {
 
 impl Routes for ProxyRoutes {
     fn claims(&self, head: &Parts) -> bool {
-        matches!(head.uri.path(), FACTS_PATH | AUTHORIZATION_PATH | REPORT_PATH)
+        matches!(
+            head.uri.path(),
+            FACTS_PATH | AUTHORIZATION_PATH | REPORT_PATH | SYNC_PATH
+        )
     }
 
     async fn handle(&self, head: Parts, body: Incoming, client: Client) -> Response<Body> {
@@ -149,6 +176,10 @@ impl Routes for ProxyRoutes {
                 json(self.authorization(&Reader::of(&context), head.uri.query()).await)
             }
             (&Method::POST, REPORT_PATH) => json(self.report(&context, body).await),
+            (&Method::POST, SYNC_PATH) => match self.sync(&context, body).await {
+                Ok(Some(list)) => json_response(list),
+                other => json(other.map(drop)),
+            },
             _ => response(StatusCode::METHOD_NOT_ALLOWED, Body::empty()),
         }
     }
@@ -158,10 +189,7 @@ fn json<T: Serialize>(result: Result<T, Refusal>) -> Response<Body> {
     let (status, reason) = match result {
         Ok(document) => {
             let bytes = serde_json::to_vec(&document).expect("documents of text and numbers serialise");
-            let mut response = response(StatusCode::OK, Body::full(bytes));
-            let is_json = HeaderValue::from_static("application/json");
-            response.headers_mut().insert(header::CONTENT_TYPE, is_json);
-            return response;
+            return json_response(bytes.into());
         }
         Err(Refusal::NotAProxy) => (
             StatusCode::FORBIDDEN,
@@ -175,6 +203,13 @@ fn json<T: Serialize>(result: Result<T, Refusal>) -> Response<Body> {
         Err(Refusal::Unavailable(reason)) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     };
     response(status, Body::full(format!("{reason}\n")))
+}
+
+fn json_response(document: Bytes) -> Response<Body> {
+    let mut response = response(StatusCode::OK, Body::full(document));
+    let is_json = HeaderValue::from_static("application/json");
+    response.headers_mut().insert(header::CONTENT_TYPE, is_json);
+    response
 }
 
 fn response(status: StatusCode, body: Body) -> Response<Body> {

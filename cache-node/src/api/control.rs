@@ -6,7 +6,7 @@ mod desired;
 mod offers;
 mod size;
 mod tag_rules;
-pub(super) mod wire;
+pub(crate) mod wire;
 mod zones;
 
 use std::sync::{Arc, OnceLock};
@@ -92,17 +92,22 @@ impl ControlApi {
 
     fn parts<T>(&self, request: &Request<T>, allowed: &[Role]) -> Result<Arc<ControlParts>, Status> {
         if self.has_tls {
-            let caller: Option<&Caller> = request.extensions().get();
-            let certificate = caller.and_then(|caller| caller.certificate.as_ref());
-            let role = certificate.and_then(|certificate| role_of(certificate));
-            if !role.is_some_and(|role| allowed.contains(&role)) {
-                return Err(Status::permission_denied(
-                    "the role in the client certificate may not call this",
-                ));
-            }
+            check_role(request, allowed)?;
         }
         let parts = self.parts.get().cloned();
         parts.ok_or_else(|| Status::unavailable("not a member of a cluster yet"))
+    }
+}
+
+/// Refuses a client whose certificate has none of the `allowed` roles.
+pub(super) fn check_role<T>(request: &Request<T>, allowed: &[Role]) -> Result<(), Status> {
+    let caller: Option<&Caller> = request.extensions().get();
+    let certificate = caller.and_then(|caller| caller.certificate.as_ref());
+    match certificate.and_then(|certificate| role_of(certificate)) {
+        Some(role) if allowed.contains(&role) => Ok(()),
+        _ => Err(Status::permission_denied(
+            "the role in the client certificate may not call this",
+        )),
     }
 }
 

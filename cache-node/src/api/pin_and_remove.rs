@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::{
-    ChangeDesired, Command, DesiredImage, EarlierVersion, FeatureLevel, NoteUsage, Read, ReadError, ReleaseVersions,
-    USAGE_AT_ONCE_MAX, view,
+    ChangeDesired, Command, DesiredImage, EarlierVersion, FeatureLevel, NoteUsage, Read, ReadError, Recall,
+    ReleaseVersions, USAGE_AT_ONCE_MAX, view,
 };
 use oci::ImageReference;
 use proto::report::Verdict;
@@ -56,6 +56,9 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
     }
     // Dropping an image counts as a use, which would cancel an earlier removal.
     unpin.retain(|image| !reply.unknown.contains(&image.to_string()));
+    for evidence in evidence_of(&metadata.local(), &remove).map_err(unreadable)? {
+        remove.extend((!remove.contains(&evidence)).then_some(evidence));
+    }
     // An earlier version of a tag becomes an image of its own, so that it has a grace period like any other.
     let versions = earlier_versions(&metadata.local(), &remove).map_err(unreadable)?;
     for part in versions.chunks(USAGE_AT_ONCE_MAX) {
@@ -66,7 +69,7 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
         if view::usage(&metadata.local(), image).map_err(unreadable)?.is_none() {
             reply.unknown.push(image.to_string());
         }
-        if view::must_stay(&metadata.local(), image).map_err(unreadable)? {
+        if !view::may_remove(&metadata.local(), image).map_err(unreadable)? {
             reply.kept.push(image.to_string());
         }
     }
@@ -115,6 +118,21 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
     Ok(reply)
 }
 
+/// Returns the images by digest that keep the recalled tags among `images` as evidence, and would outlast these tags.
+fn evidence_of(state: &impl Read, images: &[ImageReference]) -> Result<Vec<ImageReference>, ReadError> {
+    let mut evidence = Vec::new();
+    for tag in images.iter().filter(|image| image.digest.is_none()) {
+        if let Some(Recall { digest, .. }) = view::recall_of_image(state, tag)? {
+            let image = by_digest(&EarlierVersion {
+                tag: tag.clone(),
+                digest,
+            });
+            evidence.extend(view::is_image(state, &image)?.then_some(image));
+        }
+    }
+    Ok(evidence)
+}
+
 /// Returns the earlier versions of tags that have the digests among `images`.
 fn earlier_versions(state: &impl Read, images: &[ImageReference]) -> Result<Vec<EarlierVersion>, ReadError> {
     let mut versions = Vec::new();
@@ -150,7 +168,7 @@ async fn only_copies(parts: &ControlParts, images: &[ImageReference]) -> Result<
         let state = parts.metadata.local();
         if view::only_copy(&state, image)?.is_some() {
             lost.push(image.to_string());
-        } else if view::usage(&state, image)?.is_some() {
+        } else if view::usage(&state, image)?.is_some() && view::recall_of_image(&state, image)?.is_none() {
             unknown.push(image.clone());
         }
         let Some(tag) = &image.tag else { continue };

@@ -5,37 +5,35 @@
 //! repository, and the status reports neither the refusals of a source nor problems with stored credentials. It does
 //! say why a cloud issues no token, since `kuik status` has no other way to learn that.
 
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use daemon::admin::AdminError;
+use daemon::admin::{AdminError, Parameters};
 use meta::{Visibility, view};
 use oci::{ImageReference, Repository};
+use proto::pulls::{LIMIT_MAX, Pull, PullsReport};
 use proto::report::{ExplainReport, ExtendedNodeStatus, ImagesReport, MissingReport, RemovedImage};
 use raft::MetaHandle;
 
 use crate::access::read_access::ReadAccess;
 use crate::api::reports::{Page, Reports, unknown};
+use crate::pull_log::{PullLog, Search};
+use crate::recalls::Recalls;
 
 /// Replaces the name of a private repository.
 const HIDDEN: &str = "(private)";
 
 /// The reports for anonymous clients of the admin port.
 pub(crate) struct RedactedReports {
-    reports: Arc<Reports>,
-    metadata: MetaHandle,
-    read_access: ReadAccess,
+    pub reports: Arc<Reports>,
+    pub metadata: MetaHandle,
+    /// Says what everybody may read.
+    pub read_access: ReadAccess,
+    pub recalls: Arc<Recalls>,
+    pub pulls: Arc<PullLog>,
 }
 
 impl RedactedReports {
-    /// Redacts what `read_access` does not allow everybody to read in `reports`.
-    pub(crate) fn new(reports: Arc<Reports>, metadata: MetaHandle, read_access: ReadAccess) -> Self {
-        Self {
-            reports,
-            metadata,
-            read_access,
-        }
-    }
-
     /// Returns [`Reports::status`], redacted.
     pub(crate) async fn status(&self) -> ExtendedNodeStatus {
         let mut status = self.reports.status().await;
@@ -111,6 +109,38 @@ impl RedactedReports {
         };
         let is_told = self.is_public(&reference.repository) && report != MissingReport::default();
         is_told.then_some(report).ok_or_else(|| unknown(&reference))
+    }
+
+    /// Returns the pulls that match the parameter `query`. Where access is enforced, it lists only repositories that are
+    /// known to be public, and names neither the accounts nor the addresses of the shared port.
+    ///
+    /// # Errors
+    /// [`AdminError::BadRequest`] if the parameter `limit` is no number.
+    pub(crate) async fn pulls(self: Arc<Self>, parameters: &Parameters) -> Result<PullsReport, AdminError> {
+        let limit = parameters.get("limit").map_or(Ok(LIMIT_MAX), str::parse);
+        let search = Search {
+            query: parameters.get("query").unwrap_or_default().to_owned(),
+            digests: BTreeSet::new(),
+            limit: limit.map_err(|_| AdminError::BadRequest("parameter limit is not a number".to_owned()))?,
+        };
+        let (pulls, mut are_public) = (Arc::clone(&self.pulls), HashMap::new());
+        let redact = move |mut pull: Pull| {
+            if !self.read_access.is_enforced() {
+                return Some(pull);
+            }
+            if let Some((kind @ ("account" | "address"), _)) = pull.client.split_once('/') {
+                pull.client = format!("{kind}/{HIDDEN}");
+            }
+            let is_public = |name: &String| {
+                name.parse()
+                    .is_ok_and(|name| self.is_public(&name) && self.read_access.is_open(&name))
+            };
+            are_public
+                .entry(pull.repository.clone())
+                .or_insert_with_key(is_public)
+                .then_some(pull)
+        };
+        pulls.report(search, redact).await
     }
 
     fn is_public(&self, repository: &Repository) -> bool {

@@ -27,6 +27,8 @@ use crate::pull::listings::Listings;
 use crate::pull::manifests::Manifests;
 use crate::pull::referrers::{Referrers, ReferrersRequest};
 use crate::pull::tags::Tags;
+use crate::pull_log::PullLog;
+use crate::recalls::Recalls;
 use crate::request::{NEXT_HOST_TIMEOUT, RequestScope};
 use crate::sources::Sources;
 use crate::swarms::Swarms;
@@ -61,6 +63,8 @@ pub(crate) struct RegistryParts {
     pub usage: UsageLog,
     /// Counts hits and misses.
     pub traffic: RequestCounter,
+    pub recalls: Arc<Recalls>,
+    pub pulls: Arc<PullLog>,
 }
 
 impl Registry {
@@ -118,6 +122,15 @@ impl Registry {
             ));
         }
         read_access.authorize(&reader, repository, by_digest).await
+    }
+
+    /// Refuses a recalled digest. Other cache nodes get it: they keep its replicas, and would take a refusal for a reason
+    /// to serve an older image of the tag.
+    fn check_recall(&self, digest: &Digest, request: RequestScope) -> Result<(), PullError> {
+        match self.parts.recalls.refusal(digest) {
+            Some(why) if !request.is_from_cache_node() => Err(PullError::Denied(why)),
+            _ => Ok(()),
+        }
     }
 
     /// Takes the report of a swarm's member. A proxy that is not a member yet passes the checks of a request for the blob.
@@ -243,6 +256,7 @@ impl Registry {
     }
 
     async fn find_blob(&self, query: &BlobQuery, request: RequestScope) -> Result<(Repository, BlobAnswer), PullError> {
+        self.check_recall(&query.digest, request)?;
         let repository = self.repository(&query.name, &query.context, true).await?;
         let answer = if query.head {
             self.parts.blobs.stat(&repository, &query.digest, request).await
@@ -256,16 +270,17 @@ impl Registry {
     }
 
     async fn find_manifest(&self, query: &ManifestQuery) -> Result<ManifestAnswer, PullError> {
-        let by_digest = matches!(query.reference, ManifestReference::Digest(_));
-        let repository = self.repository(&query.name, &query.context, by_digest).await?;
-        let request = self.scope(&query.context);
+        let (digest, request) = (query.reference.digest(), self.scope(&query.context));
+        digest.map_or(Ok(()), |digest| self.check_recall(digest, request))?;
+        let repository = self.repository(&query.name, &query.context, digest.is_some()).await?;
         if let Some(answer) = self.head_only(&repository, query, request).await? {
+            self.check_recall(&answer.digest, request)?;
+            self.parts.pulls.note(&repository, query, &answer, request);
             return Ok(answer);
         }
         // In a cluster, the reserve of a source's rate limit is for pods.
         let may_harm_pods = self.share.is_some() && self.parts.read_access.is_enforced();
-        let (sources, digest) = (&self.parts.traffic.sources, query.reference.digest());
-        if !may_harm_pods || sources.leaves_reserve(&repository, digest) {
+        if !may_harm_pods || self.parts.traffic.sources.leaves_reserve(&repository, digest) {
             return self.manifest_in(repository, query, request).await;
         }
         let why = format!(
@@ -312,13 +327,11 @@ impl Registry {
             ManifestReference::Digest(digest) => {
                 let found = self.parts.manifests.by_digest(&repository, digest, request).await;
                 let found = found.map_err(|error| self.soften_refusal(error, request))?;
-                self.note_use(&repository, query, digest, request);
                 manifest_answer(&found.raw, Notes::from_source(found.source), query.head)
             }
             ManifestReference::Tag(tag) => {
                 let answer = self.parts.tags.by_tag(&repository, tag, request).await;
                 let answer = answer.map_err(|error| self.soften_refusal(error, request))?;
-                self.note_use(&repository, query, answer.raw.digest(), request);
                 let notes = Notes {
                     cache_index: answer.cache_index,
                     warning: answer.warning,
@@ -331,6 +344,9 @@ impl Registry {
         // This node may have learned meanwhile that the repository is private, and have used its credentials.
         let by_digest = query.reference.digest().is_some();
         self.authorize(&repository, &query.context, by_digest).await?;
+        self.check_recall(&answer.digest, request)?;
+        self.note_use(&repository, query, &answer.digest, request);
+        self.parts.pulls.note(&repository, query, &answer, request);
         self.parts.traffic.manifest(&repository, query, &answer, request);
         Ok(answer)
     }

@@ -4,6 +4,7 @@
 
 mod downloads;
 
+use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,9 @@ use hyper::body::{Body as _, Incoming};
 use metrics::counter;
 use oci::mirror_path::{from_crio_path, is_path_of_docker_mirror};
 use oci::{Digest, Endpoint, Repository, RepositoryName};
-use proto::node_http::CONTINUES_HEADER;
+use proto::access::NODE_HEADER;
+use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER};
+use proto::reason::Reason;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use upstream::ParentAccess;
 
@@ -77,7 +80,7 @@ impl SharedPort {
         // The protocol answers an invalid target, or one without a name, by itself.
         let (endpoint, ns) = Endpoint::parse(head.uri.path(), head.uri.query()).unwrap_or((Endpoint::Base, None));
         let Some(name) = endpoint.name().filter(|_| head.method.is_safe()) else {
-            return Ok(self.pass_on(head, client).await);
+            return Ok(self.pass_on(head, client, account.as_ref()).await);
         };
         let repository = self.share.repository(name, ns.as_ref()).map_err(refusal)?;
         let child = ParentAccess::of_query(head.uri.query());
@@ -86,9 +89,11 @@ impl SharedPort {
             match &endpoint {
                 Endpoint::Blob { digest, .. } if head.method == Method::GET => {
                     let _ticket = self.wait_for_turn(&repository, digest).await;
-                    self.pass_on(head, client).await.map(|body| self.metered(body))
+                    self.pass_on(head, client, account.as_ref())
+                        .await
+                        .map(|body| self.metered(body))
                 }
-                _ => self.pass_on(head, client).await,
+                _ => self.pass_on(head, client, account.as_ref()).await,
             }
         };
         let context = RequestContext::of(head, ns, client);
@@ -102,7 +107,12 @@ impl SharedPort {
         };
         // The repository may have become private meanwhile.
         self.authorize(&repository, account.as_ref(), child)?;
+        let cause = response
+            .headers()
+            .get(CAUSE_HEADER)
+            .and_then(|cause| cause.to_str().ok());
         match response.status() {
+            _ if cause.is_some_and(|cause| Reason::Recalled.is_in(cause)) => Ok(response),
             StatusCode::FORBIDDEN | StatusCode::NOT_FOUND if self.read_access.is_unknown(&repository) => {
                 Err(private_or_absent(account.is_some()))
             }
@@ -188,10 +198,21 @@ impl SharedPort {
         None
     }
 
-    async fn pass_on(&self, head: &Parts, client: Client) -> Response<Body> {
+    /// Names the client for the history of pulls, in the header with which a proxy names its node.
+    async fn pass_on(&self, head: &Parts, client: Client, account: Option<&String>) -> Response<Body> {
         let allowed = head.headers.iter().filter(|(name, _)| HEADERS.contains(name));
         let mut head = head.clone();
         head.headers = allowed.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let address = || {
+            Some(format!(
+                "address/{}",
+                head.extensions.get::<SocketAddr>()?.ip().to_canonical()
+            ))
+        };
+        let name = account.map(|account| format!("account/{account}")).or_else(address);
+        let name = name.and_then(|name| name.try_into().ok());
+        head.headers
+            .extend(name.map(|name| (HeaderName::from_static(NODE_HEADER), name)));
         Box::pin(self.protocol.answer(&head, client)).await
     }
 }

@@ -12,6 +12,7 @@ use meta::{Completeness, ManifestReferences, view};
 use oci::{Digest, ImageReference, RangeHeader, RawManifest, Repository, ResolvedRange};
 use proto::node_http::Warning;
 use proto::report::ExtendedImagesReport;
+use proto::transfer::WITH_RECALLED;
 use proto::v1::transfer_server::Transfer;
 use proto::v1::{
     BlobPiece, ContentRequest, FinishLoadReply, ImagesPage, LoadPlan, LoadRequest, ManifestBytes, NameList, NeededBlob,
@@ -103,6 +104,13 @@ impl Transfer for TransferApi {
         try_catch_up(loads).await;
         let digest = complete_manifest(loads, &image)?;
         let digest = digest.ok_or_else(|| Status::not_found("not cached"))?;
+        let recall = view::recall_of(&loads.metadata.local(), &digest).map_err(LoadError::from)?;
+        if let Some(recall) = recall.filter(|_| !request.metadata().contains_key(WITH_RECALLED)) {
+            let message = proto::recall::message(&recall.digest, &recall.reason);
+            return Err(Status::failed_precondition(format!(
+                "{message}; to save it as evidence, add --with-recalled"
+            )));
+        }
         let found = loads
             .manifests
             .by_digest(&image.repository, &digest, RequestScope::probe());

@@ -1,7 +1,7 @@
 //! Describes the history of a tag, for reports and for the status of a desired image. Only reads the state.
 
 use meta::view::{Links, completeness};
-use meta::{OnlyCopy, OnlyCopyReason, Read, ReadError, TagRecord, TagSettings};
+use meta::{OnlyCopy, OnlyCopyReason, Read, ReadError, TagRecord, TagSettings, view};
 use oci::{Digest, Repository};
 use proto::report::{self, HeldBack, TagHistory, TagVersion};
 
@@ -21,8 +21,23 @@ pub(crate) fn read_history(
     let mut history = history(record, settings, |digest| {
         Ok(links.may_serve(digest)? && completeness::is_complete_in(state, repository, digest)?)
     })?;
-    history.versions = join_same(state, history.versions)?;
+    history.versions = join_same(state, without_recalled(state, history.versions)?)?;
     Ok(history)
+}
+
+/// Leaves out the earlier versions that are recalled, so that no rollback returns to them.
+fn without_recalled(state: &impl Read, versions: Vec<TagVersion>) -> Result<Vec<TagVersion>, ReadError> {
+    let mut kept = Vec::new();
+    for version in versions {
+        let earlier = version.digest.parse().ok().filter(|_| !kept.is_empty());
+        if earlier
+            .map_or(Ok(None), |digest| view::recall_of(state, &digest))?
+            .is_none()
+        {
+            kept.push(version);
+        }
+    }
+    Ok(kept)
 }
 
 /// Merges adjacent entries that are the same version, meaning that clients get the same image from their digests. The

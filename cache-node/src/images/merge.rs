@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use meta::merge::{Missing, Plan};
-use meta::{BlobHome, Command, Gen, Merge, MergeStep, MergedObject, ObjectName, ReadError, Rejected, view};
+use meta::merge::{Missing, Plan, missing_recalls};
+use meta::{
+    BlobHome, Command, ExtendedCommand, Gen, Merge, MergeStep, MergedObject, ObjectName, RECALLS_AT_ONCE_MAX,
+    ReadError, Rejected, view,
+};
 use raft::{MetaHandle, RestoreError, Unpacked};
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
@@ -77,6 +80,13 @@ pub(crate) async fn unpack(
 /// [`MergeError`].
 pub(crate) async fn merge(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>) -> Result<u64, MergeError> {
     catch_up(metadata).await?;
+    // The recalls come first, so that no merged image is served before its recall is known.
+    for recalls in missing_recalls(&other.state(), &metadata.local())?.chunks(RECALLS_AT_ONCE_MAX) {
+        metadata
+            .write(ExtendedCommand::PutRecalls(recalls.to_vec()).into())
+            .await?
+            .accepted()?;
+    }
     let n_new = n_missing(metadata, other).await?;
     // A GC run may remove an image that both states have before the merge reaches it. Another round adds it again.
     let mut n_before = u64::MAX;

@@ -107,6 +107,14 @@ impl Loads {
         if view::feature_level(&state)? < FeatureLevel::VERSIONS {
             return refuse("an upgrade can still be rolled back: complete it, and run kuik finalize-upgrade");
         }
+        for (manifest, _) in &load.manifests {
+            if let Some(recall) = view::recall_of(&state, manifest.digest())? {
+                return Err(LoadError::Refused(proto::recall::message(
+                    &recall.digest,
+                    &recall.reason,
+                )));
+            }
+        }
         if repository.host.as_str() == RESERVED_HOST || rewritten::is_on_node(repository.host.host()) {
             return refuse(format!(
                 "pods cannot pull images of {} through kuik: rename it, as with --name builds.internal/{}:TAG",

@@ -15,7 +15,9 @@ impl Loads {
     pub(crate) fn earlier_versions(&self, name: &ImageReference) -> Result<Vec<Digest>, ReadError> {
         let record = self.tag_record(name)?;
         let mut versions = self.kept_versions(name, &record, usize::MAX)?;
-        versions.retain(|digest| Some(digest) != record.serving.as_ref());
+        // A recalled version is listed as an image of its own.
+        let is_recalled = |digest| matches!(view::recall(&self.metadata.local(), &digest), Ok(Some(_)));
+        versions.retain(|digest| Some(digest) != record.serving.as_ref() && !is_recalled(digest.clone()));
         Ok(versions)
     }
 

@@ -17,6 +17,7 @@ use crate::access::read_access::ReadAccess;
 use crate::access::share::Share;
 use crate::api::ControlParts;
 use crate::api::authorization::ProxyRoutes;
+use crate::api::extended::ExtendedParts;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::{Registry, RegistryParts};
 use crate::api::reports::{ReportParts, Reports};
@@ -48,6 +49,8 @@ use crate::pull::manifests::{ManifestParts, Manifests};
 use crate::pull::referrers::Referrers;
 use crate::pull::source_checks::SourceChecks;
 use crate::pull::tags::{TagParts, Tags};
+use crate::pull_log::PullLog;
+use crate::recalls::Recalls;
 use crate::replicas::extra::{self, ExtraReplicaParts, ExtraReplicas, OwnReplicas};
 use crate::replicas::repair::{self, RepairParts, ReplicaScans};
 use crate::replicas::unneeded::{UnneededDeletions, UnneededReplicas};
@@ -67,10 +70,17 @@ pub(super) struct Domain {
     pub(super) redacted: Arc<RedactedReports>,
     pub(super) inventory: ReplicaScans,
     pub(super) transfer: TransferParts,
+    pub(super) extended: ExtendedParts,
 }
 
 impl Domain {
-    pub(super) fn start(config: &Config, base: &Base, disk: Disk, traffic: &Arc<TrafficMeter>) -> Self {
+    pub(super) fn start(
+        config: &Config,
+        base: &Base,
+        disk: Disk,
+        traffic: &Arc<TrafficMeter>,
+        pulls: Arc<PullLog>,
+    ) -> Self {
         let Disk {
             state: disk,
             store,
@@ -222,7 +232,14 @@ impl Domain {
             status_log: Arc::clone(&status_log),
             workers: base.workers.clone(),
         }));
-        let redacted = RedactedReports::new(Arc::clone(&reports), base.metadata.clone(), read_access.clone());
+        let recalls = Recalls::start(base.metadata.clone(), config.access.enforce, &base.workers);
+        let redacted = RedactedReports {
+            reports: Arc::clone(&reports),
+            metadata: base.metadata.clone(),
+            read_access: read_access.clone(),
+            recalls: Arc::clone(&recalls),
+            pulls: Arc::clone(&pulls),
+        };
         let control = control_parts(
             config,
             base,
@@ -245,6 +262,8 @@ impl Domain {
             listings: Listings::new(base.metadata.clone(), Arc::clone(&base.sources)),
             referrers,
             usage,
+            recalls: Arc::clone(&recalls),
+            pulls: Arc::clone(&pulls),
             traffic: RequestCounter {
                 meter: Arc::clone(traffic),
                 metadata: base.metadata.clone(),
@@ -260,6 +279,8 @@ impl Domain {
             client: base.sources.client().clone(),
             registry: Arc::clone(&registry),
             zones: Arc::clone(&control.zones),
+            recalls: Arc::clone(&recalls),
+            pulls: Arc::clone(&pulls),
         };
         Self {
             control,
@@ -272,6 +293,11 @@ impl Domain {
             redacted: Arc::new(redacted),
             inventory,
             transfer: TransferParts { loads, reports },
+            extended: ExtendedParts {
+                recalls,
+                pulls,
+                sources: Arc::clone(&base.sources),
+            },
         }
     }
 }

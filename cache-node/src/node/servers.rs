@@ -12,6 +12,7 @@ use daemon::task::TaskSet;
 use daemon::telemetry::Metrics;
 use distribution::{Routes, Server};
 use proto::access::Role;
+use proto::extended::extended_server::ExtendedServer;
 use proto::traffic::{Period, TrafficReport};
 use proto::v1::backup_server::BackupServer;
 use proto::v1::control_server::ControlServer;
@@ -30,6 +31,7 @@ use super::{CLUSTER_GATE, Member, NOT_A_MEMBER, StartError};
 use crate::access::AccessConfig;
 use crate::access::role::role_of;
 use crate::api::Caller;
+use crate::api::extended::ExtendedApi;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::Registry;
 use crate::api::reports::Page;
@@ -85,7 +87,7 @@ pub(super) fn start_admin(
         member: member.clone(),
         readiness: readiness.clone(),
     };
-    let [status, images, removals, explain, missing] = std::array::from_fn(|_| report.clone());
+    let [status, images, removals, explain, missing, recalls, pulls] = std::array::from_fn(|_| report.clone());
     Admin::new(readiness.clone(), metrics)
         .json("/status", move |_| {
             let reports = status.reports();
@@ -106,6 +108,13 @@ pub(super) fn start_admin(
         .json("/missing", move |parameters| {
             let reports = missing.reports();
             async move { reports?.missing(parameters.require("image")?) }
+        })
+        .json(proto::recall::STATUS_PATH, move |_| {
+            std::future::ready(recalls.reports().map(|reports| reports.recalls.status()))
+        })
+        .json(proto::pulls::REPORT_PATH, move |parameters| {
+            let reports = pulls.reports();
+            async move { reports?.pulls(&parameters).await }
         })
         .json("/traffic", {
             let member = member.clone();
@@ -182,7 +191,12 @@ pub(super) fn start_grpc(
     let control = control.max_decoding_message_size(CONTROL_MESSAGE_BYTES_MAX);
     let transfer =
         TransferServer::new(member.transfer.clone()).max_decoding_message_size(proto::TRANSFER_MESSAGE_BYTES_MAX);
+    let extended = ExtendedServer::new(ExtendedApi {
+        parts: Arc::clone(&member.extended),
+        enforce: cache_nodes_only.enforce,
+    });
     let router = server
+        .add_service(extended.max_decoding_message_size(proto::recall::DOCUMENT_BYTES_MAX))
         .add_service(InterceptedService::new(
             opened.service.clone().into_server(),
             cache_nodes_only,

@@ -131,7 +131,7 @@
         severity: warning
       annotations:
         summary: The cache has the only copy of images that are in use
-        description: "Source registries no longer have {{ $value }} images, or deny access to them ({{ $labels.reason }}). Pulls through the cache work, and direct pulls fail. kubectl kuik images --only only-copy lists them."
+        description: "Source registries no longer have {{ $value }} images, or deny access to them ({{ $labels.reason }}). Pulls through the cache work, and direct pulls fail. kubectl kuik images --only only-copy lists them. If a registry has deleted an image because it is malicious, stop it with kubectl kuik recall."
     - alert: KubeImageKeeperImagesLost
       expr: max by (namespace) (kube_image_keeper_node_images_lost) > 0
       for: 15m

@@ -143,6 +143,10 @@ env:
     valueFrom:
       fieldRef:
         fieldPath: metadata.namespace
+  {{- if eq .component "proxy" }}
+  - name: KUIK_RECALLS_FILE
+    value: /etc/kuik/recalls/recalls.json
+  {{- end }}
   {{- if and (eq .component "proxy") (include "kuik.peerExchange" .root | fromJson) }}
   - name: KUIK_NODE_ADDRESS
     valueFrom:

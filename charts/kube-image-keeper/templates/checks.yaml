@@ -162,7 +162,7 @@
 {{- if .Values.crds.install }}
 {{- $foreign := list }}
 {{- $owner := dict }}
-{{- range list "cachedimages" "repositories" "prefetches" }}
+{{- range list "cachedimages" "repositories" "prefetches" "recalls" }}
 {{- $definition := lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" (printf "%s.kuik.enix.io" .) }}
 {{- $name := dig "metadata" "annotations" "meta.helm.sh/release-name" $.Release.Name $definition }}
 {{- $namespace := dig "metadata" "annotations" "meta.helm.sh/release-namespace" $.Release.Namespace $definition }}

@@ -59,6 +59,9 @@ spec:
             {{- include "kuik.volumeMounts" $it | nindent 12 }}
             - name: run
               mountPath: /run/kuik
+            - name: recalls
+              mountPath: /etc/kuik/recalls
+              readOnly: true
             {{- if $contentStore }}
             - name: content-store
               mountPath: /var/lib/content-store
@@ -75,7 +78,9 @@ spec:
         - name: run
           emptyDir:
             medium: Memory
-            sizeLimit: 1Mi
+            sizeLimit: 32Mi
+        - name: recalls
+          configMap: {name: {{ include "kuik.fullname" . }}-recalls, optional: true}
         {{- /* A hostPath that does not exist would stop the whole pod, as on a node with another runtime. */}}
         {{- range $at, $path := $mirrorMounts }}
         - name: runtime-{{ $at }}

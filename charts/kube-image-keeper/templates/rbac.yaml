@@ -54,8 +54,11 @@ rules:
     resources: [cachedimages]
     verbs: [delete]
   - apiGroups: [kuik.enix.io]
-    resources: [cachedimages/status, repositories/status, prefetches/status]
+    resources: [cachedimages/status, repositories/status, prefetches/status, recalls/status]
     verbs: [patch]
+  - apiGroups: [kuik.enix.io]
+    resources: [recalls]
+    verbs: [list, watch]
   {{- /* Also without prefetch.enabled, to tell a Prefetch that it is off. */}}
   - apiGroups: [kuik.enix.io]
     resources: [prefetches]

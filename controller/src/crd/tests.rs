@@ -135,13 +135,13 @@ fn rules_are_optional() {
 #[test]
 fn conditions_are_a_map_by_type() {
     let printed = print(false).unwrap();
-    assert_eq!(printed.matches("x-kubernetes-list-type: map").count(), 3, "{printed}");
+    assert_eq!(printed.matches("x-kubernetes-list-type: map").count(), 4, "{printed}");
 }
 
 #[test]
 fn chart_contains_the_generated_crds() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/kube-image-keeper/files/crds");
-    let files = ["cachedimages", "repositories", "prefetches"]
+    let files = ["cachedimages", "repositories", "prefetches", "recalls"]
         .map(|name| std::fs::read_to_string(format!("{folder}/{name}.yaml")).unwrap());
     let printed = files.map(|text| format!("---\n{text}")).concat();
     assert!(

@@ -145,6 +145,8 @@ pub(crate) struct PodImage {
     pub(crate) waiting: Waiting,
     /// Whether the container runtime has refused the image because of its signature.
     pub(crate) has_bad_signature: bool,
+    /// Whether kuik has refused the image, because it is recalled.
+    pub(crate) is_recalled: bool,
     /// Whether the container has `imagePullPolicy: Always`.
     pub(crate) is_always_pulled: bool,
 }
@@ -196,6 +198,7 @@ impl PodImage {
             named: Arc::new(named),
             waiting: Waiting::No,
             has_bad_signature: false,
+            is_recalled: false,
             is_always_pulled: false,
         }
     }
@@ -332,10 +335,11 @@ fn images(pod: &Pod, proxy_port: u16) -> Vec<PodImage> {
     let container = |field, container: &Container, statuses| {
         let image = image(field, &container.name, container.image.as_deref()?);
         let waiting = waiting_for(pod, &container.name, statuses);
-        let has_bad_signature = has_bad_signature(&container.name, statuses);
+        let failure = || failure_texts(&container.name, statuses);
         Some(PodImage {
             waiting,
-            has_bad_signature,
+            has_bad_signature: failure().any(|text| text.contains("SignatureValidationFailed")),
+            is_recalled: failure().any(|text| proto::reason::Reason::Recalled.is_in(text)),
             is_always_pulled: container.pull_policy.as_deref() == Some("Always"),
             ..image
         })
@@ -402,16 +406,15 @@ fn waiting_for(pod: &Pod, container: &str, statuses: &[ContainerStatus]) -> Wait
     }
 }
 
-/// Whether the container's image failed signature validation. Checks the message too: between two attempts the reason
-/// is `ImagePullBackOff`, and newer kubelets quote the last failure in the message.
-fn has_bad_signature(container: &str, statuses: &[ContainerStatus]) -> bool {
+/// Returns the reason and the message of a waiting container. Between two attempts to pull, the reason is
+/// `ImagePullBackOff`, and newer kubelets quote the last failure in the message.
+fn failure_texts<'a>(container: &str, statuses: &'a [ContainerStatus]) -> impl Iterator<Item = &'a String> + use<'a> {
     let status = statuses.iter().find(|status| status.name == container);
     let waiting = status.and_then(|status| status.state.as_ref()?.waiting.as_ref());
-    let mut texts = waiting
+    waiting
         .into_iter()
         .flat_map(|waiting| [&waiting.reason, &waiting.message])
-        .flatten();
-    texts.any(|text| text.contains("SignatureValidationFailed"))
+        .flatten()
 }
 
 fn waiting(state: Option<&ContainerState>, never_ran: bool) -> Waiting {

@@ -4,16 +4,16 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 /// The current content of a condition.
-pub(super) struct Finding {
-    pub(super) kind: &'static str,
+pub(crate) struct Finding {
+    pub(crate) kind: &'static str,
     /// `None` means `Unknown`.
-    pub(super) holds: Option<bool>,
-    pub(super) reason: &'static str,
-    pub(super) message: String,
+    pub(crate) holds: Option<bool>,
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
 }
 
 /// Builds the condition for a finding, given the conditions that were reported before.
-pub(super) fn condition(finding: Finding, before: &[Condition], generation: Option<i64>, now: Timestamp) -> Condition {
+pub(crate) fn condition(finding: Finding, before: &[Condition], generation: Option<i64>, now: Timestamp) -> Condition {
     let status = match finding.holds {
         Some(true) => "True",
         Some(false) => "False",

@@ -205,6 +205,7 @@ fn findings(image: &Image, state: Option<&ImageState>, status: &CachedImageStatu
     let served = status
         .digest
         .as_deref()
+        .filter(|_| ready.0 != Cause::Recalled.name())
         .map_or(String::new(), |digest| format!("sha256:{digest} is served"));
     let always = [
         finding("Ready", Some(is_ready), ready.0, ready.1),
@@ -231,6 +232,7 @@ fn ready_reason(state: &ImageState, status: &CachedImageStatus) -> (&'static str
         ImagePhase::Complete => ("Copying", copies),
         ImagePhase::Ready => ("Ready", copies),
         ImagePhase::Lost => ("Lost", "some blobs were lost and are being pulled again".to_owned()),
+        ImagePhase::Failed if Reason::Recalled.is_in(&state.error) => (Cause::Recalled.name(), one_line(&state.error)),
         ImagePhase::Failed if has_pods && !has_other_remedy => (
             "ErrImagePull",
             format!(
@@ -264,6 +266,10 @@ fn notices(
     let mut notices = Vec::new();
     let phase = after.phase.as_deref().filter(|_| before.phase != after.phase);
     let error = state.map(|state| one_line(&state.error)).unwrap_or_default();
+    if Reason::Recalled.is_in(&error) {
+        let is_new = !before.conditions.iter().any(|one| one.reason == Cause::Recalled.name());
+        return Vec::from_iter(is_new.then(|| Notice::warning("Recalled", format!("{image}: {error}"))));
+    }
     match phase {
         Some("Pulling") => notices.push(Notice::normal("Caching", format!("pulling {image} into the cache"))),
         Some("ErrImagePull") => notices.push(Notice::warning(

@@ -83,7 +83,7 @@ fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Op
     let timeout = match image.waiting {
         _ if pod.node.is_empty() => return None,
         Waiting::No => return None,
-        _ if is_only_in_cache(view, image) => return None,
+        _ if is_only_in_cache(view, image) || is_recalled(view, pod, image) => return None,
         Waiting::PullFailed => PROXY_UNAVAILABLE,
         Waiting::Creating => PROXY_UNAVAILABLE_CREATING,
     };
@@ -143,6 +143,22 @@ fn is_only_in_cache(view: &View<'_>, image: &PodImage) -> bool {
         .as_ref()
         .and_then(|image| view.state.image_states.get(image));
     state.is_some_and(|state| state.offline && !state.digest.is_empty())
+}
+
+/// Whether a direct pull would go around a recall. The CachedImage and the pod still say so while the cache nodes are down.
+fn is_recalled(view: &View<'_>, pod: &PodFacts, named: &PodImage) -> bool {
+    let is_reported = |image| match view.state.image_states.get(image) {
+        Some(state) => Reason::Recalled.is_in(&state.error),
+        None => {
+            let objects = &view.state.images;
+            let names = objects.by_image().of(image).into_iter().flat_map(|users| &users.keys);
+            names
+                .filter_map(|name| objects.get(name)?.status.as_ref())
+                .flat_map(|status| &status.conditions)
+                .any(|one| Reason::Recalled.is_in(&one.message))
+        }
+    };
+    view.state.failed_pulls.is_recalled(pod, named) || named.image.as_ref().is_some_and(is_reported)
 }
 
 /// Returns why the cache could not fetch an image. A direct pull may work, and cannot be worse.

@@ -17,6 +17,8 @@ pub(crate) struct FailedPulls {
     /// Containers with a pull that failed signature validation. Remembered because older kubelets report that only
     /// briefly.
     bad_signatures: BTreeSet<(String, String, bool)>,
+    /// Containers whose pull kuik has refused because of a recall, remembered for the same reason.
+    recalled: BTreeSet<(String, String, bool)>,
     /// Nodes whose container runtime seems unable to use a proxy.
     unable: BTreeSet<String>,
 }
@@ -35,6 +37,10 @@ impl FailedPulls {
             .iter()
             .filter(|(pod, image)| image.has_bad_signature || self.has_bad_signature(pod, image));
         self.bad_signatures = refused.map(|(pod, image)| key(pod, image)).collect();
+        let recalled = failed
+            .iter()
+            .filter(|(pod, image)| image.is_recalled || self.is_recalled(pod, image));
+        self.recalled = recalled.map(|(pod, image)| key(pod, image)).collect();
         let since = failed
             .into_iter()
             .map(|(pod, image)| (key(pod, image), self.since(pod, image).unwrap_or(now)));
@@ -49,6 +55,11 @@ impl FailedPulls {
     /// Whether the container runtime has refused the image because of its signature since the pull began to fail.
     pub(crate) fn has_bad_signature(&self, pod: &PodFacts, image: &PodImage) -> bool {
         self.bad_signatures.contains(&key(pod, image))
+    }
+
+    /// Whether kuik has refused the image because of a recall since the pull began to fail.
+    pub(crate) fn is_recalled(&self, pod: &PodFacts, image: &PodImage) -> bool {
+        self.recalled.contains(&key(pod, image))
     }
 
     /// Whether a pod on `node` had its original image restored although a proxy was ready, and no pod has pulled

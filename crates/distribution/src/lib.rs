@@ -16,6 +16,7 @@ pub mod header;
 mod incoming;
 mod limits;
 mod progress;
+mod pull_history;
 mod pulls;
 mod query;
 mod registry;
@@ -29,6 +30,7 @@ pub use extra_routes::{NoRoutes, Routes};
 pub use incoming::Incoming;
 pub use limits::Limits;
 pub use proto::node_http::{CacheIndex, CacheIndexError, Hops, Notes, Source, Urgency, Warning};
+pub use pull_history::PullHistory;
 pub use query::{BlobQuery, Client, ManifestQuery, PeerCertificate, ReferrersQuery, RequestContext, TagsQuery};
 pub use registry::{
     BlobAnswer, BlobReader, BlobStream, InMemoryBlob, ManifestAnswer, ReferrersAnswer, Registry, TagList, UnreadBlob,

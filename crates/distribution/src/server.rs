@@ -234,10 +234,11 @@ async fn serve_stream<R: Registry, H: Routes>(
 ) {
     // Fails only on a closed socket, which the first read reports.
     let _ = stream.set_nodelay(true);
+    let address = stream.peer_addr().ok();
     let progress = Arc::<Progress>::default();
     let stream = Watched::new(stream, Arc::clone(&progress));
     let Some(tls) = tls else {
-        return serve_http(stream, service, (Client::Plain, None), progress, draining).await;
+        return serve_http(stream, service, (Client::Plain, None, address), progress, draining).await;
     };
     match timeout(service.limits().tls_handshake, tls.accept(stream)).await {
         Err(_) => debug!("TLS handshake timed out"),
@@ -250,7 +251,7 @@ async fn serve_stream<R: Registry, H: Routes>(
                 None => Client::TlsAnonymous,
             };
             progress.set_mark();
-            serve_http(stream, service, (client, certificate), progress, draining).await;
+            serve_http(stream, service, (client, certificate, address), progress, draining).await;
         }
     }
 }
@@ -258,7 +259,7 @@ async fn serve_stream<R: Registry, H: Routes>(
 async fn serve_http<IO, R: Registry, H: Routes>(
     io: IO,
     service: Arc<Service<R, H>>,
-    (client, certificate): (Client, Option<PeerCertificate>),
+    (client, certificate, address): (Client, Option<PeerCertificate>, Option<SocketAddr>),
     progress: Arc<Progress>,
     draining: CancellationToken,
 ) where
@@ -267,7 +268,11 @@ async fn serve_http<IO, R: Registry, H: Routes>(
     let limits = service.limits().clone();
     let answer = {
         let (progress, draining) = (Arc::clone(&progress), draining.clone());
-        move |request| {
+        move |mut request: http::Request<_>| {
+            // Only routes need the address, and only for a client without a certificate.
+            if let Some(address) = address.filter(|_| client != Client::TlsVerified) {
+                request.extensions_mut().insert(address);
+            }
             let answer = Arc::clone(&service).answer(request, client, certificate.clone(), Arc::clone(&progress));
             let draining = draining.clone();
             async move {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use http::Uri;
+use proto::extended::extended_client::ExtendedClient;
 use proto::node_list::{KnownNodes, ListedNode, NodeList};
 use proto::v1::control_client::ControlClient;
 use proto::v1::{ListNodesReply, ListNodesRequest};
@@ -39,7 +40,15 @@ pub struct Timeouts {
 pub struct ControlNode {
     pub ordinal: u32,
     pub client: ControlClient<Channel>,
+    channel: Channel,
     url: Uri,
+}
+
+impl ControlNode {
+    /// Returns the client of the calls that earlier releases lack. It shares the connection.
+    pub fn extended(&self) -> ExtendedClient<Channel> {
+        ExtendedClient::new(self.channel.clone()).max_decoding_message_size(proto::recall::DOCUMENT_BYTES_MAX)
+    }
 }
 
 /// The cache nodes that a component currently knows. Clones share the nodes and their connections.
@@ -76,9 +85,10 @@ impl ControlNodes {
 
     /// Uses these channels as the nodes 0, 1 and so on. For tests without a network.
     pub fn with_channels(channels: impl IntoIterator<Item = Channel>, timeouts: Timeouts) -> Self {
-        let node = |(ordinal, channel)| ControlNode {
+        let node = |(ordinal, channel): (u32, Channel)| ControlNode {
             ordinal,
-            client: ControlClient::new(channel),
+            client: ControlClient::new(channel.clone()),
+            channel,
             url: Uri::default(),
         };
         let this = Self::new(KnownNodes::new([], []), false, timeouts);
@@ -161,9 +171,14 @@ impl State {
                 .iter()
                 .find(|node| node.ordinal == ordinal && node.url == *url);
             same.cloned().or_else(|| {
-                let client = ControlClient::new(connect::channel(url, self.tls.as_ref(), timeouts)?);
-                let url = url.clone();
-                Some(ControlNode { ordinal, client, url })
+                let channel = connect::channel(url, self.tls.as_ref(), timeouts)?;
+                let (client, url) = (ControlClient::new(channel.clone()), url.clone());
+                Some(ControlNode {
+                    ordinal,
+                    client,
+                    channel,
+                    url,
+                })
             })
         };
         self.nodes = self.known.nodes().iter().filter_map(node).collect();

@@ -106,12 +106,22 @@ impl CachedImages {
 
     /// Whether [`Self::remove`] refuses the image.
     pub fn must_stay(&self, image: &ImageReference) -> bool {
-        self.of(image).iter().any(|object| object.why_it_stays().is_some())
+        self.of(image)
+            .iter()
+            .any(|object| object.why_it_stays().is_some() && !object.is_recalled())
     }
 
-    /// Removes an image, unless it is used or pinned. `None` if it has no object; the cache nodes may still have it.
+    /// Removes an image, unless it is used or pinned. `None` if the cache nodes have to remove it: it has no object, or it
+    /// is recalled.
     pub async fn remove(&self, image: &ImageReference) -> Result<Option<String>, ReportError> {
         let objects = self.of(image);
+        if objects.iter().any(CachedImage::is_recalled) {
+            // The controllers would only create the object of a used image again.
+            for object in objects.iter().filter(|object| object.why_it_stays().is_none()) {
+                self.api.delete(object.name()).await?;
+            }
+            return Ok(None);
+        }
         if let Some(obstacle) = objects.iter().find_map(CachedImage::why_it_stays) {
             return Ok(Some(obstacle));
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
+use proto::irreplaceable::MAY_BE_MALICIOUS;
 use proto::reason::Reason;
 use proto::report::{SourceCheck, Verdict};
 use serde::Serialize;
@@ -73,7 +74,7 @@ impl Checks {
         }
         if self.with(&[Verdict::Gone, Verdict::Refused]).any(|check| check.cached) || !self.earlier_versions.is_empty()
         {
-            writeln!(f, "{SAVE_ONLY_COPIES}")?;
+            writeln!(f, "{MAY_BE_MALICIOUS}\n{SAVE_ONLY_COPIES}")?;
         }
         if self.with(&[Verdict::Gone]).any(|check| !check.cached) {
             writeln!(

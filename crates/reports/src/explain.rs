@@ -11,6 +11,7 @@ mod outlook;
 mod view;
 
 use oci::{ImageReference, ManifestReference, Repository};
+use proto::reason::Reason;
 use proto::report::{FailureKind, MissingReport, OnlyCopy, Removal, SourceTrouble, TagHistory};
 use proto::swarm::Exchanged;
 use serde::Serialize;
@@ -60,6 +61,9 @@ pub struct Explanation {
     /// When and why the image was removed from the cache, if it is not cached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removal: Option<Removal>,
+    /// The error of its pulls, if the image is recalled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recall: Option<String>,
     /// Whether the source registry was unavailable when the tag was last requested.
     pub stale: bool,
     /// Whether the controllers keep the image cached: it is fetched before the first pull, and again if it is lost.
@@ -190,8 +194,12 @@ pub(crate) async fn explain_known(
     {
         explained.describe_by(&object);
     }
+    let mut reports = missing(cluster, as_pulled.as_ref().unwrap_or(image)).await?;
+    for report in &mut reports {
+        let recall = report.not_stored.take_if(|why| Reason::Recalled.is_in(why));
+        explained.recall = recall.or(explained.recall);
+    }
     if !explained.is_known() || explained.stale {
-        let reports = missing(cluster, as_pulled.as_ref().unwrap_or(image)).await?;
         explained.add_missing(&reports);
     }
     if !explained.cached || explained.stale {
@@ -252,6 +260,7 @@ impl Explanation {
         // Nodes do not report the manifests of private images.
         let has_part = self.manifests.iter().any(is_held) || (self.is_known() && self.manifests.is_empty());
         match (self.cached, has_part) {
+            _ if self.recall.is_some() => Coverage::Nothing,
             (true, _) => Coverage::All,
             (false, true) => Coverage::Part,
             (false, false) => Coverage::Nothing,
@@ -283,6 +292,7 @@ impl Explanation {
     pub(crate) fn describe_by(&mut self, object: &CachedImage) {
         (self.desired, self.pinned) = (true, object.is_retained());
         self.source_failure = object.error().map(str::to_owned);
+        self.recall = self.source_failure.take_if(|error| Reason::Recalled.is_in(error));
         self.source_failure_kind = object.lacks_credentials().then_some(FailureKind::MissingCredentials);
         let Some(image) = object.as_private() else { return };
         let state = match (image.complete, object.replicas()) {

@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use proto::reason::Reason;
 use proto::report::{Image, ImagesReport};
 use tokio::time::{Instant, timeout_at};
 
@@ -154,6 +155,11 @@ impl Listing {
         if page.copies_per_blob.is_none() {
             self.images.clear();
         }
+        self.failed.extend(
+            page.failed
+                .into_iter()
+                .filter(|(_, error)| Reason::Recalled.is_in(error)),
+        );
         self.images.extend(page.images.into_iter().chain(page.by_digest));
         self.next = page.next.map(|after| with_image("/images?after", &after) + "&");
         self.is_truncated = page.truncated;

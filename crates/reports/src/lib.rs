@@ -34,6 +34,7 @@ mod platform;
 pub mod prefetches;
 pub mod preflight;
 pub mod proxy_name;
+pub mod pulls;
 pub mod removals;
 pub mod repositories;
 pub mod sources;

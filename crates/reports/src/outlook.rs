@@ -2,6 +2,7 @@
 //!
 //! Every view, and the controllers' condition of a CachedImage, gathers [`Facts`] and asks [`Facts::risk`].
 
+use proto::reason::Reason;
 use serde::Serialize;
 
 use crate::platform::PlatformFilter;
@@ -29,6 +30,7 @@ pub enum Outlook {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Cause {
+    Recalled,
     NotCached,
     NoProxy,
     MirrorSkipped,
@@ -93,6 +95,7 @@ impl Outlook {
 impl Cause {
     /// Every cause.
     pub const ALL: &[Self] = &[
+        Self::Recalled,
         Self::NotCached,
         Self::NoProxy,
         Self::MirrorSkipped,
@@ -112,6 +115,7 @@ impl Cause {
     /// Returns the reason of [`Outlook::CONDITION`].
     pub fn name(self) -> &'static str {
         match self {
+            Self::Recalled => "Recalled",
             Self::NotCached => "NotCached",
             Self::NoProxy => "NoProxy",
             Self::MirrorSkipped => "MirrorSkipped",
@@ -129,7 +133,7 @@ impl Cause {
 
     pub fn outlook(self) -> Outlook {
         match self {
-            Self::NotCached | Self::NoProxy => Outlook::Fails,
+            Self::Recalled | Self::NotCached | Self::NoProxy => Outlook::Fails,
             Self::MirrorSkipped | Self::MirrorBypassed | Self::NotRewritten | Self::NoGrant => Outlook::Bypassed,
             Self::CacheUnreachable | Self::MirrorUnconfirmed | Self::FrozenOnlyForPulls => Outlook::Unknown,
             Self::OlderImage | Self::OtherImageOnNodes => Outlook::Older,
@@ -149,6 +153,11 @@ impl Cause {
 impl Risk {
     pub fn no_proxy() -> Self {
         Cause::NoProxy.because("no proxy is ready, so no pull reaches the cache")
+    }
+
+    /// Returns the risk if an image's `error` says that it is recalled.
+    pub fn of_recall(error: &str) -> Option<Self> {
+        Reason::Recalled.is_in(error).then(|| Cause::Recalled.because(error))
     }
 
     pub(crate) fn of_direct_pods(n_pods: u64) -> Option<Self> {
@@ -180,6 +189,7 @@ impl Facts<'_> {
 
     fn risk_in_cache(&self) -> Option<Risk> {
         Some(match self.error {
+            Some(error) if Reason::Recalled.is_in(error) => Cause::Recalled.because(error),
             Some(error) if !self.is_complete => Cause::NotCached.because(error),
             _ if !self.is_known => Cause::NotCached.because("it is not cached"),
             _ if self.is_lost => Cause::NotCached.because("some of its blobs are on no reachable cache node"),

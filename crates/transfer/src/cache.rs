@@ -2,16 +2,19 @@
 
 mod load;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository, Tag};
+use proto::reason::Reason;
 use proto::report::{self, ExtendedImagesReport};
+use proto::transfer::WITH_RECALLED;
 use proto::v1::transfer_client::TransferClient;
 use proto::v1::{ContentRequest, NameList};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
@@ -34,6 +37,7 @@ pub struct Cache {
     avoids_owners: AtomicBool,
     /// Whether the last page of tags was marked as stale.
     is_list_stale: AtomicBool,
+    with_recalled: bool,
 }
 
 /// What a cache has.
@@ -45,6 +49,8 @@ pub struct Inventory {
     pub earlier_versions: BTreeMap<String, Vec<String>>,
     /// Whether a cache node is too old to list earlier versions.
     pub lacks_versions: bool,
+    /// The names of the recalled images.
+    pub recalled: BTreeSet<String>,
 }
 
 impl Cache {
@@ -61,7 +67,14 @@ impl Cache {
             current: AtomicUsize::new(0),
             avoids_owners: AtomicBool::new(false),
             is_list_stale: AtomicBool::new(false),
+            with_recalled: false,
         }
+    }
+
+    /// Sets whether recalled images can be read.
+    #[must_use]
+    pub fn with_recalled(self, with_recalled: bool) -> Self {
+        Self { with_recalled, ..self }
     }
 
     /// Lists all images, private ones too.
@@ -86,6 +99,12 @@ impl Cache {
             inventory
                 .images
                 .extend(page.report.images.into_iter().chain(page.report.by_digest));
+            let recalled = page
+                .report
+                .failed
+                .into_iter()
+                .filter(|(_, error)| Reason::Recalled.is_in(error));
+            inventory.recalled.extend(recalled.map(|(name, _)| name));
             inventory.lacks_versions |= page.earlier_versions.is_none();
             inventory
                 .earlier_versions
@@ -120,10 +139,15 @@ impl Source for Cache {
     }
 
     async fn manifest(&self, repository: &Repository, reference: &ManifestReference) -> Result<Option<RawManifest>> {
-        let request = content(
+        let mut request = content(
             ImageReference::new(repository.clone(), reference.clone()).canonical(),
             0,
         );
+        if self.with_recalled {
+            request
+                .metadata_mut()
+                .insert(WITH_RECALLED, MetadataValue::from_static("true"));
+        }
         match self
             .ask(|mut node| async move { node.get_manifest(request).await })
             .await

@@ -30,8 +30,8 @@ pub struct ImagesReport {
     /// earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// Desired images that cannot be fetched, and why. Only on the first page; empty where private images are
-    /// protected.
+    /// Desired images that cannot be fetched, and why. Only on the first page, and not where private images are
+    /// protected. Every page also has its recalled images here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failed: BTreeMap<String, String>,
     /// Some of the images with a blob that the node has found missing or corrupt in the object store, by
@@ -120,7 +120,7 @@ pub struct MissingReport {
     /// When the source last reported to the node that it has no such image, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_at_ms: Option<u64>,
-    /// Why the node has passed the image's manifest on without caching it.
+    /// Why the node has passed the image's manifest on without caching it, or that the image is recalled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_stored: Option<String>,
     /// When and why the image was last removed from the cache.

@@ -95,10 +95,15 @@ fn read(file: &Path) -> io::Result<Content> {
     Ok(serde_json::from_slice(&fs::read(file)?)?)
 }
 
-/// Replaces the file atomically, so that it is never incomplete.
 fn write(file: &Path, content: &Content) -> io::Result<()> {
+    replace_file(file, &serde_json::to_vec(content)?)
+}
+
+/// Replaces a file atomically, so that it is never incomplete, even after a power cut.
+pub(crate) fn replace_file(file: &Path, content: &[u8]) -> io::Result<()> {
     let new = file.with_extension("tmp");
-    fs::write(&new, serde_json::to_vec(content)?)?;
+    fs::write(&new, content)?;
+    fs::File::open(&new)?.sync_all()?;
     fs::rename(new, file)
 }
 

@@ -3,7 +3,8 @@
 //! Guarantees:
 //! - The search ends: each call returns an untried backend, or the answer.
 //! - A cache node with an open breaker is queried only after all cache nodes with a closed breaker.
-//! - A refusal of the cache nodes leads to one request to the source registry, unless they ask for a login.
+//! - A refusal of the cache nodes leads to one request to the source registry, unless they ask for a login or
+//!   the image is recalled.
 //! - The source registry is queried before any answer that says "unavailable", unless its breaker is open and the
 //!   client has a next host.
 //! - No answer is "too many requests".
@@ -50,6 +51,9 @@ pub(crate) enum Step {
 
 /// Returns the next step.
 pub(crate) fn next(state: &SearchState) -> Step {
+    if state.any(Failure::Recalled) {
+        return Step::Answer(Refusal::Recalled);
+    }
     if state.any(Failure::LoginNeeded) {
         return Step::Answer(Refusal::LoginNeeded);
     }

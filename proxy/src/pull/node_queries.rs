@@ -160,7 +160,7 @@ impl<S: BackendClient> Pull<S> {
         CacheOutcome::Failed
     }
 
-    fn healthy_nodes(&self, key: &[u8]) -> Vec<Ordinal> {
+    pub(crate) fn healthy_nodes(&self, key: &[u8]) -> Vec<Ordinal> {
         let nodes = self.cache_nodes.ranked(key).into_iter();
         nodes
             .filter(|node| !self.breakers.suspects_node(*node))

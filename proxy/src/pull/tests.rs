@@ -27,6 +27,7 @@ fn pull_over(backends: ScriptedBackends) -> Arc<Pull<ScriptedBackends>> {
         breakers: Breakers::new(&[0, 1, 2], metrics.clone()).into(),
         tag_versions: TagVersions::default(),
         delegated_tokens: Arc::new(DelegatedTokens::new().0),
+        recalls: crate::recalls::Recalls::read(Default::default(), None),
         missed_manifests: MissedManifests::default(),
         peers: None,
         metrics,

@@ -12,7 +12,7 @@ use crate::api::ControlParts;
 /// Maximum number of images in one call.
 pub(super) const REFERENCES_MAX: usize = 1000;
 
-pub(in crate::api) async fn write(metadata: &MetaHandle, command: Command) -> Result<Outcome, Status> {
+pub(crate) async fn write(metadata: &MetaHandle, command: Command) -> Result<Outcome, Status> {
     let written = metadata.write(command).await;
     let outcome = written.map_err(|error| Status::unavailable(one_line(&error)))?;
     outcome.accepted().map_err(|reason| rejected(&reason))

@@ -13,6 +13,7 @@ use super::images::used_at_ms;
 use super::{Reports, is_private, platform, unreadable};
 use crate::blob_store::Space;
 use crate::images::history::{only_copy_report, read_history};
+use crate::recalls;
 use crate::sources::last_answers::LastAnswer;
 
 /// Number of a manifest's blobs that are looked up on the disk concurrently. A manifest may have thousands.
@@ -49,11 +50,12 @@ impl Reports {
         let manifest = reference.manifest();
         let tag = manifest.tag();
         let not_stored = self.parts.manifests.why_not_stored(&reference);
+        let recall = recalls::error_of(&self.parts.metadata.local(), &reference).map_err(unreadable)?;
         let removal = view::last_removal(&self.parts.metadata.local(), &reference.normalized()).map_err(unreadable)?;
         let report = MissingReport {
             removal: removal.as_ref().map(report_of_removal),
             missing_at_ms: tag.and_then(|tag| self.parts.sources.missing_at_ms(&reference.repository, tag)),
-            not_stored: not_stored.map(|why| why.to_string()),
+            not_stored: recall.or(not_stored.map(|why| why.to_string())),
         };
         let is_known = report != MissingReport::default();
         is_known.then_some(report).ok_or_else(|| unknown(&reference))

@@ -98,6 +98,10 @@ impl Reports {
         }
         report.truncated = has_more;
         report.next = listed.last().filter(|_| has_more).map(|last| last.image.name());
+        let recalled = listed
+            .iter()
+            .filter_map(|listed| Some((listed.image.name(), listed.recall.clone()?)));
+        report.failed.extend(recalled);
         let images = listed.into_iter().map(|listed| listed.image);
         (report.by_digest, report.images) = images.partition(|image| image.tag.is_empty());
         Ok(report)
@@ -157,7 +161,10 @@ impl Reports {
                 }
             }
         }
-        for Listed { image, blobs_on_nodes } in listed {
+        for Listed {
+            image, blobs_on_nodes, ..
+        } in listed
+        {
             image.replicas = blobs_on_nodes.iter().filter_map(|blob| counts.get(blob).copied()).min();
         }
     }

@@ -44,6 +44,7 @@ use crate::object_store_client::Bucket;
 use crate::peers::{Owner, Peers};
 use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
+use crate::recalls;
 use crate::sources::Sources;
 use crate::worker::{Next, Worker, WorkerError, Workers};
 
@@ -264,7 +265,7 @@ impl Observer {
             .map(|blob| self.counter.copies(&blob.digest))
             .chain(in_store)
             .min();
-        let status = image_state(&Facts {
+        let mut status = image_state(&Facts {
             reference: name.to_string(),
             record,
             resolved: &recorded.resolved,
@@ -288,6 +289,10 @@ impl Observer {
             is_settled: is_cached && !is_outdated && !has_work,
             shows_failure: status.stale && record.error.is_none(),
         };
+        if let Some(error) = recalls::error_of(state, reference)? {
+            status.set_phase(ImagePhase::Failed);
+            status.error = error;
+        }
         Ok((look, blobs, status))
     }
 }

@@ -24,6 +24,7 @@ pub(super) struct StatusInputs {
     pub(super) nodes: BTreeMap<Ordinal, bool>,
     pub(super) failures: SourceFailures,
     pub(super) is_store_down: bool,
+    pub(super) recall_changes: Option<u64>,
 }
 
 /// The current failures of source registries and their repositories.
@@ -51,6 +52,7 @@ impl StatusInputs {
             nodes: up.map(|ordinal| (ordinal, nodes.is_leaving(ordinal))).collect(),
             failures: SourceFailures::new(sources.failures()),
             is_store_down,
+            recall_changes: meta::view::recall_changes(state)?,
         })
     }
 
@@ -63,6 +65,7 @@ impl StatusInputs {
                 status_inputs.copies_wanted,
                 hosts,
                 status_inputs.is_store_down,
+                status_inputs.recall_changes,
             )
         };
         if of_all_images(self) != of_all_images(before) {
@@ -173,6 +176,7 @@ mod tests {
         assert_eq!(concerned(|now| now.platforms = vec![platforms::own()]), all);
         assert_eq!(concerned(|now| now.copies_wanted = 3), all);
         assert_eq!(concerned(|now| now.is_store_down = true), all);
+        assert_eq!(concerned(|now| now.recall_changes = Some(1)), all);
         let hosts = |now: &mut StatusInputs| now.configured_hosts = ["c.test".parse().unwrap()].into();
         assert_eq!(concerned(hosts), all);
         assert_eq!(concerned(|now| now.nodes = [(1, false)].into()), all[..2]);

@@ -88,7 +88,12 @@ impl<'a, R: Read> Reader<'a, R> {
         tag: Option<&TagRecord>,
     ) -> Result<(), ReadError> {
         let offer = self.offers.get(&name);
+        let digest = tag.and_then(TagRecord::image_to_serve).or(name.digest.as_ref());
+        let is_recalled = digest
+            .map_or(Ok(None), |digest| view::recall(self.state, digest))?
+            .is_some();
         let kind = match offer {
+            _ if is_recalled && usage.released_at_s.is_none() => Kind::Recalled,
             Some(offer) if offer.has_expired => Kind::OfferedAsExpired,
             Some(_) => Kind::Offered,
             None if view::must_stay(self.state, &name)? => Kind::Wanted,

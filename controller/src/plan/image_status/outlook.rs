@@ -41,6 +41,8 @@ fn facts(view: &View<'_>, image: &Image, status: &CachedImageStatus) -> Option<F
     let Some(cached) = state.image_states.get(image) else {
         return Some(Facts::default());
     };
+    let mut path = path(view, image, status)?;
+    path.extend(Risk::of_recall(&cached.error));
     Some(Facts {
         is_known: !cached.digest.is_empty(),
         is_complete: is_cached(cached),
@@ -48,7 +50,7 @@ fn facts(view: &View<'_>, image: &Image, status: &CachedImageStatus) -> Option<F
         is_outdated: status.up_to_date == Some(false) && !cached.held_back,
         replicas: Some(cached.copies),
         replicas_wanted: Some(cached.copies_wanted),
-        path: path(view, image, status)?,
+        path,
         ..Facts::default()
     })
 }

@@ -1,6 +1,7 @@
 //! The parts of a CachedImage's status about its source registry: whether the cache serves the registry's image, which
 //! rules hold a newer image back, and whether the cache has the only copy.
 
+use proto::irreplaceable::MAY_BE_MALICIOUS;
 use proto::report::OnlyCopyReason;
 use proto::tag_rules::{OVERDUE, REASON_OVERDUE};
 use proto::v1::{ImageState, ServedDigest};
@@ -78,7 +79,9 @@ pub(super) fn notices(image: &Image, before: &CachedImageStatus, after: &CachedI
     match (before.only_copy(), after.only_copy()) {
         (before, Some(reason)) if before != Some(reason) => {
             let why = reason.explanation();
-            let text = format!("the cache has the only copy of {image}: {why}. Push it again, or use another image");
+            let text = format!(
+                "the cache has the only copy of {image}: {why}. {MAY_BE_MALICIOUS}. Otherwise push it again, or use another image"
+            );
             notices.push(Notice::warning(reason.name(), text));
         }
         (Some(_), None) if after.available_upstream != Some(false) && after.is_cached == Some(true) => {

@@ -200,6 +200,29 @@ fn cached_image_of_an_offline_registry_is_never_restored() {
 }
 
 #[test]
+fn recalled_image_is_never_restored() {
+    let recalled = ImageState {
+        error: proto::recall::message(&oci::Digest::sha256(b"bad"), "malware"),
+        ..image_state(ImagePhase::Failed)
+    };
+    let mut reported = waiting(Cluster::new(), "a", Waiting::PullFailed).with_state(recalled);
+    assert!(restored_after(&mut reported, 24 * 3600).is_empty());
+
+    // The cache nodes are down, and the kubelet quotes the proxy's refusal only for a moment.
+    let mut image = PodImage::new(ImageField::Container, "app", "nginx".to_owned(), true);
+    (image.waiting, image.is_recalled) = (Waiting::PullFailed, true);
+    let facts = PodFacts {
+        node: "a".to_owned(),
+        images: vec![image],
+        ..PodFacts::default()
+    };
+    let mut refused = with_pod(Cluster::new(), "p", facts);
+    refused.0.observe_pods(now());
+    let mut refused = waiting(refused, "a", Waiting::PullFailed);
+    assert!(restored_after(&mut refused, 24 * 3600).is_empty());
+}
+
+#[test]
 fn pods_wait_while_a_large_image_is_being_pulled() {
     let cluster = proxy(waiting(Cluster::new(), "a", Waiting::Creating), "a", true);
     let mut cluster = cluster.with_state(image_state(ImagePhase::Ready));

@@ -69,7 +69,7 @@ impl TestCluster {
         for name in [cluster.namespace.clone(), format!("{}-proxy", cluster.namespace)] {
             cluster.create::<Namespace>(json!({"metadata": {"name": name}})).await;
         }
-        for definition in crd::definitions(true) {
+        for definition in crd::all_definitions(true) {
             cluster
                 .apply::<CustomResourceDefinition>(&definition.name_any(), &definition)
                 .await;

@@ -291,6 +291,10 @@ impl CachedImage {
         (self.status.phase.as_deref() == Some("ErrImagePull")).then_some(ready.message.as_str())
     }
 
+    pub(super) fn is_recalled(&self) -> bool {
+        self.error().is_some_and(|error| Reason::Recalled.is_in(error))
+    }
+
     /// Whether the error is a lack of free space.
     pub fn lacks_space(&self) -> bool {
         self.error().is_some_and(|error| Reason::NoSpace.is_in(error))

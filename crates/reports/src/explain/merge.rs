@@ -45,6 +45,7 @@ pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<Ex
             .cloned(),
         missing_at_ms: None,
         removal: None,
+        recall: None,
         digest,
         stale: newest.is_some_and(|newest| newest.stale) && checked.is_none_or(|checked| checked.stale),
         desired: newest.is_some_and(|newest| newest.desired),

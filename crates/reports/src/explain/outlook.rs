@@ -50,6 +50,7 @@ impl Explanation {
         };
         let mut path = object.map_or_else(Vec::new, CachedImage::risks);
         path.extend(proxies.and_then(Proxies::risk));
+        path.extend(self.recall.as_deref().and_then(Risk::of_recall));
         Facts {
             is_known: self.is_known(),
             is_complete: self.cached,
@@ -82,7 +83,7 @@ impl fmt::Display for WithOutlook<'_> {
         self.explanation.fmt(f)?;
         // The explanation already covers what the cache has.
         let warning = match (&self.outlook_reason, &self.caveat) {
-            _ if !self.explanation.cached => return Ok(()),
+            _ if !self.explanation.cached || self.explanation.recall.is_some() => return Ok(()),
             (Some(reason), _) if self.outlook <= Outlook::Older => format!("{}: {reason}", self.outlook.label()),
             (_, Some(caveat)) => caveat.clone(),
             _ => return Ok(()),

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use proto::irreplaceable::MAY_BE_MALICIOUS;
 use proto::tag_rules::OVERDUE;
 
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
@@ -19,7 +20,10 @@ impl fmt::Display for Explanation {
             None => self.image.clone(),
         };
         let verdict = if self.cached { "is cached" } else { "is NOT cached" };
-        writeln!(f, "{image} {verdict} for {}: {}", self.platform, self.reason)?;
+        match &self.recall {
+            Some(recall) => writeln!(f, "{image} is NOT served: {recall}\ncached   {}", self.reason)?,
+            None => writeln!(f, "{image} {verdict} for {}: {}", self.platform, self.reason)?,
+        }
         if let Some(removal) = &self.removal {
             let why = removals::explanation(&removal.reason);
             writeln!(f, "removed  {} ago: {why}", since(removal.at_ms))?;
@@ -33,7 +37,7 @@ impl fmt::Display for Explanation {
         if let Some(only_copy) = self.only_copy {
             writeln!(
                 f,
-                "source   the cache has the ONLY COPY: {}",
+                "source   the cache has the ONLY COPY: {}\n         {MAY_BE_MALICIOUS}",
                 only_copy.reason.explanation()
             )?;
         } else if let Some(missing) = self.missing_at_ms {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
 use oci::ImageReference;
+use proto::reason::Reason;
 use proto::report::Image;
 use serde::Serialize;
 
@@ -98,7 +99,7 @@ impl Listing {
         rows.chunk_by_mut(|one, other| one.image.repository == other.image.repository)
             .for_each(attachments::attach);
         let mut by_registry: BTreeMap<&str, Tally> = BTreeMap::new();
-        for row in rows.iter().filter(|row| !row.attached) {
+        for row in rows.iter().filter(|row| !row.attached && !row.is_evidence()) {
             *by_registry.entry(row.registry()).or_default() += Tally::of(row);
         }
         let by_registry = by_registry
@@ -108,7 +109,13 @@ impl Listing {
             by_registry: by_registry.collect(),
             rows,
             is_truncated: self.is_truncated,
-            failed: self.failed.clone(),
+            // The row of a recalled image has the error.
+            failed: self
+                .failed
+                .clone()
+                .into_iter()
+                .filter(|(_, error)| !Reason::Recalled.is_in(error))
+                .collect(),
             unreachable: self.unreachable.clone(),
             without_private: self.environment == Environment::Kubernetes && (objects.is_none() || self.is_truncated),
         }
@@ -202,6 +209,17 @@ impl ImageRow {
     /// Returns the host of the image's source registry.
     pub fn registry(&self) -> &str {
         self.image.repository.split('/').next().unwrap_or_default()
+    }
+
+    pub fn is_recalled(&self) -> bool {
+        self.outlook_reason
+            .as_ref()
+            .is_some_and(|reason| Reason::Recalled.is_in(reason))
+    }
+
+    /// Whether the image is recalled, and nobody needs it. It then counts neither as cached nor as at risk.
+    pub(crate) fn is_evidence(&self) -> bool {
+        self.is_recalled() && self.pods <= Some(0) && !self.image.pinned && !self.image.frozen
     }
 
     pub(super) fn is_known(&self) -> bool {

@@ -176,8 +176,8 @@ impl Word {
 impl Filter {
     fn matches(self, row: &ImageRow) -> bool {
         match self {
-            Self::AtRisk => row.outlook.is_at_risk(),
-            Self::Attention => row.concern().is_some(),
+            Self::AtRisk => row.outlook.is_at_risk() && !row.is_evidence(),
+            Self::Attention => row.concern().is_some() && !row.is_evidence(),
             Self::Pinned => row.image.pinned,
             Self::InUse => row.pods > Some(0),
             Self::Unused => row.pods <= Some(0) && !row.image.pinned,

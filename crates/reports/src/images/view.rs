@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
+use proto::irreplaceable::MAY_BE_MALICIOUS;
+use proto::reason::Reason;
 use proto::tag_rules::OVERDUE;
 use serde::Serialize;
 
@@ -88,12 +90,16 @@ impl fmt::Display for Images<'_> {
             .filter_map(|row| Some((row.outlook, row.outlook_reason.as_ref()?)))
             .collect();
         for (outlook, reason) in reasons {
-            writeln!(text, "{}: {reason}", outlook.label())?;
+            if Reason::Recalled.is_in(reason) {
+                writeln!(text, "{reason}")?;
+            } else {
+                writeln!(text, "{}: {reason}", outlook.label())?;
+            }
         }
         if self.rows.iter().any(|row| row.image.only_copy.is_some()) {
             writeln!(
                 text,
-                "only copy: the source registry no longer has the image, or denies access; kuik check says which\n{SAVE_ONLY_COPIES}"
+                "only copy: the source registry no longer has the image, or denies access; kuik check says which. {MAY_BE_MALICIOUS}\n{SAVE_ONLY_COPIES}"
             )?;
         }
         if self.rows.iter().any(|row| row.marks().any(|mark| mark == "stale")) {
@@ -170,6 +176,7 @@ impl ImageRow {
     /// Returns why the image needs attention, if it does: in a word or two, and in full.
     pub fn concern(&self) -> Option<(&'static str, &str)> {
         match (&self.outlook_reason, self.image.only_copy) {
+            (Some(reason), _) if self.is_recalled() => Some(("recalled", reason)),
             (Some(reason), _) => Some((self.outlook.label(), reason)),
             (_, Some(only_copy)) => Some(("only copy", only_copy.reason.explanation())),
             _ => self.image.overdue.then_some(("overdue", OVERDUE)),
@@ -203,6 +210,7 @@ impl ImageRow {
     pub fn marks(&self) -> impl Iterator<Item = &'static str> {
         let image = &self.image;
         let marks = [
+            (self.is_recalled(), "recalled"),
             (image.only_copy.is_some(), "only copy"),
             (image.offline, "offline"),
             (image.stale && image.only_copy.is_none(), "stale"),
@@ -223,7 +231,7 @@ impl ImageRow {
             false if self.is_known() => "partial",
             false => "not cached",
         };
-        let warning = (self.outlook != Outlook::Served).then(|| self.outlook.label());
+        let warning = (self.outlook != Outlook::Served && !self.is_recalled()).then(|| self.outlook.label());
         let attachments = self.attachments_text();
         let mut words: Vec<&str> = [completeness].into_iter().chain(self.marks()).chain(warning).collect();
         words.extend(self.attachment_kind().or(attachments.as_deref()));

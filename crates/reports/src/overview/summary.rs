@@ -27,7 +27,7 @@ pub(super) fn images(catalog: Option<&Catalog>, may_bypass: bool) -> String {
     let n_cached = catalog
         .rows
         .iter()
-        .filter(|row| row.image.complete && !row.attached)
+        .filter(|row| row.image.complete && !row.attached && !row.is_evidence())
         .count();
     let outlook = match tally.at_risk() {
         n_at_risk @ 1.. if is_partial(catalog) => format!("{n_at_risk} or more would fail in a registry outage"),

@@ -15,6 +15,7 @@ use oci::{Digest, Endpoint, ErrorCode, ErrorDocument, ManifestReference, RawMani
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{AUTHORIZATION_PATH, FACTS_PATH, SourceAuthorization, TierFacts};
 use proto::node_http::NodeFailure;
+use proto::reason::Reason;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use upstream::{BodyStream, LargeFrames, UpstreamError};
@@ -287,6 +288,9 @@ fn failure(error: UpstreamError) -> Failure {
         // A cache node's "not found" is not final; the source registry is queried next.
         UpstreamError::NotFound { .. } => Failure::CacheMiss,
         UpstreamError::Denied { status: 401, .. } => Failure::LoginNeeded,
+        UpstreamError::Denied {
+            relayed: Some(cause), ..
+        } if Reason::Recalled.is_in(cause) => Failure::Recalled,
         UpstreamError::Denied { .. } => Failure::Denied,
         UpstreamError::Corrupt { .. } => Failure::Invalid,
         _ if is_node_down(&error) => Failure::Unreachable,

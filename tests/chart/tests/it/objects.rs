@@ -26,6 +26,7 @@ fn release_with_the_charts_name_has_the_object_names_of_v1() {
         "ConfigMap/kube-image-keeper-config-4",
         "CustomResourceDefinition/cachedimages.kuik.enix.io",
         "CustomResourceDefinition/prefetches.kuik.enix.io",
+        "CustomResourceDefinition/recalls.kuik.enix.io",
         "CustomResourceDefinition/repositories.kuik.enix.io",
         "Namespace/kuik-system-proxy",
     ] {

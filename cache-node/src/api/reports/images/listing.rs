@@ -12,6 +12,7 @@ use crate::clock::now_ms;
 use crate::images::desired::platforms::is_attestation;
 use crate::images::history::only_copy_report;
 use crate::object_store::Objects;
+use crate::recalls;
 
 /// Records read at a time.
 const READ_AT_ONCE: usize = 500;
@@ -30,6 +31,8 @@ pub(super) struct Listing {
 pub(super) struct Listed {
     pub(super) image: Image,
     pub(super) blobs_on_nodes: Vec<Digest>,
+    /// The error of its pulls, if it is recalled.
+    pub(super) recall: Option<String>,
 }
 
 /// An image in the state, before it is described.
@@ -194,7 +197,12 @@ impl Listing {
             only_copy: view::only_copy(state, &entry.reference)?.map(only_copy_report),
             in_store: !blobs.is_empty() && blobs_on_nodes.is_empty(),
         };
-        Ok(Listed { image, blobs_on_nodes })
+        let recall = recalls::error_of(state, &entry.reference)?;
+        Ok(Listed {
+            image,
+            blobs_on_nodes,
+            recall,
+        })
     }
 
     /// Whether the object store has a blob, and can supply it now.

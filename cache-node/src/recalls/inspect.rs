@@ -1,0 +1,141 @@
+//! Finds the digest that a name stands for, and the cached images that its recall affects.
+
+use std::time::Duration;
+
+use daemon::runtime::one_line;
+use futures::{StreamExt, TryStreamExt, stream};
+use meta::{FeatureLevel, Read, ReadError, Recall, view};
+use oci::{Digest, ImageReference};
+use proto::recall::{IMAGES_MAX, Inspection, Subject};
+use tonic::Status;
+
+use super::Recalls;
+use super::change::{catch_up, internal};
+use crate::images::history::read_history;
+use crate::request::Urgency;
+use crate::sources::Sources;
+
+/// Maximum number of concurrent requests for uncached tags.
+const AT_ONCE: usize = 16;
+/// How long a registry gets to resolve a tag.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Describes the images with these `names`, or else all recalls.
+pub(crate) async fn inspect(recalls: &Recalls, sources: &Sources, names: Vec<String>) -> Result<Inspection, Status> {
+    if names.len() > IMAGES_MAX {
+        return Err(Status::invalid_argument(format!("more than {IMAGES_MAX} images")));
+    }
+    let mut inspection = Inspection::default();
+    inspection.version.clone_from(&catch_up(recalls).await?.version);
+    let state = || recalls.metadata.local();
+    inspection.ends_rollback_window = view::feature_level(&state()).map_err(internal)? < FeatureLevel::RECALLS;
+    let names = if names.is_empty() {
+        view::recalls(&state()).map_err(internal)?.iter().map(name_of).collect()
+    } else {
+        names
+    };
+    let subject = |name: String| async move {
+        let mut subject = Subject::default();
+        match resolve(recalls, sources, &name).await? {
+            Ok((digest, resolved_by_registry)) => {
+                subject.resolved_by_registry = resolved_by_registry;
+                describe(&state(), digest, &mut subject)?;
+            }
+            Err(problem) => subject.problem = Some(problem),
+        }
+        subject.name = name;
+        tokio::task::yield_now().await;
+        Ok(subject)
+    };
+    let subjects = stream::iter(names).map(subject).buffered(AT_ONCE);
+    inspection.subjects = subjects.try_collect().await.map_err(internal)?;
+    Ok(inspection)
+}
+
+fn name_of(Recall { repository, digest, .. }: &Recall) -> String {
+    repository
+        .as_ref()
+        .map_or_else(|| digest.to_string(), |repository| format!("{repository}@{digest}"))
+}
+
+/// Returns the digest and whether the registry has supplied it, or else why there is none.
+async fn resolve(
+    recalls: &Recalls,
+    sources: &Sources,
+    name: &str,
+) -> Result<Result<(Digest, bool), String>, ReadError> {
+    let image = match (name.parse::<Digest>(), name.parse::<ImageReference>()) {
+        (Ok(digest), _) if digest.verifier().is_ok() => return Ok(Ok((digest, false))),
+        (_, Ok(image)) => image,
+        (_, Err(error)) => return Ok(Err(one_line(&error))),
+    };
+    let (cached, manifest) = (
+        view::pulled_digest(&recalls.metadata.local(), &image)?,
+        image.manifest(),
+    );
+    let (None, Some(tag)) = (&cached, manifest.tag()) else {
+        return Ok(cached
+            .map(|digest| (digest, false))
+            .ok_or_else(|| "it has no digest".to_owned()));
+    };
+    let head = sources
+        .head_tag(&image.repository, tag, Urgency::Needed, SOURCE_TIMEOUT)
+        .await;
+    Ok(head.map(|head| (head.digest, true)).map_err(|error| {
+        let error = one_line(&error);
+        format!("the tag is not cached, and its registry gives no digest for it ({error}): name its digest instead")
+    }))
+}
+
+fn describe(state: &impl Read, digest: Digest, subject: &mut Subject) -> Result<(), ReadError> {
+    let recall = view::recall(state, &digest)?;
+    if recall.is_none() && view::manifest(state, &digest)?.is_none() && view::is_blob_named(state, &digest)? {
+        let images = Vec::from_iter(
+            view::images_of_blob(state, &digest)?
+                .iter()
+                .map(ImageReference::canonical),
+        );
+        subject.problem = Some(format!(
+            "it is a layer or an image ID, and not the digest of an image: recall the images that have it, such as {}",
+            images.join(", ")
+        ));
+        return Ok(());
+    }
+    let mut related = view::related(state, &digest)?;
+    related.extend(recall.iter().flat_map(Recall::digests).cloned());
+    for manifest in related.clone() {
+        let blobs = view::manifest(state, &manifest)?.map(|record| record.references.blobs);
+        // Some runtimes report the configuration, which is the first blob, as the id of an image.
+        related.extend(blobs.into_iter().flatten().next().map(|blob| blob.digest));
+        for keeper in view::keepers(state, &manifest, None)? {
+            add_image(state, keeper, subject)?;
+        }
+    }
+    subject
+        .earlier_version_of
+        .retain(|name| !subject.images.contains_key(name));
+    subject.earlier_version_of.sort();
+    subject.earlier_version_of.dedup();
+    subject.recalled_at_ms = recall.as_ref().map(|recall| recall.at_ms);
+    subject.reason = recall.map(|recall| recall.reason);
+    (subject.digest, subject.related) = (Some(digest), related.into_iter().collect());
+    Ok(())
+}
+
+fn add_image(
+    state: &impl Read,
+    view::Keeper { image, root }: view::Keeper,
+    subject: &mut Subject,
+) -> Result<(), ReadError> {
+    if view::pulled_digest(state, &image)? != Some(root) {
+        subject.earlier_version_of.push(image.canonical());
+        return Ok(());
+    }
+    let history = image.tag.as_ref().map(|tag| {
+        let record = view::tag_by_name(state, &image.repository, tag)?;
+        let settings = view::tag_settings(state, &image.repository, tag)?;
+        read_history(state, &image.repository, record.as_ref(), &settings)
+    });
+    subject.images.insert(image.canonical(), history.transpose()?);
+    Ok(())
+}
