@@ -22,7 +22,18 @@ export interface Documents {
   image: ImageDetails;
   sources: { sources: Source[]; loading: boolean };
   removals: { removals: { image: string; at_ms: number; reason: string; explanation: string }[]; total: number };
+  pulls: { pulls: Pull[]; truncated: boolean; gaps: string[] };
   prefetches: { prefetches: Prefetch[] };
+}
+
+export interface Pull {
+  client: string;
+  repository: string;
+  tag: string | null;
+  digest: string;
+  from: string;
+  count: number;
+  last_ms: number;
 }
 
 export interface Prefetch {

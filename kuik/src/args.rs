@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-pub(crate) const READ_ONLY: &str = "--admin is only for status, images, explain, history, top and the page's reports: \
+pub(crate) const READ_ONLY: &str = "--admin is only for status, images, explain, history, pulls, top and the page's reports: \
     pull an image to cache it, and see kuik-cache-node --help on the cache's machine for other changes";
 
 /// Selects the running cluster that a command is for.

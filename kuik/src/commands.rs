@@ -18,6 +18,8 @@ mod page;
 mod pin_and_remove;
 mod prefetch;
 mod preflight;
+mod pulls;
+mod recall;
 mod recover;
 mod remove;
 mod rescue;
@@ -134,10 +136,20 @@ pub(crate) enum Command {
     ///
     /// Without a flag, lists the rules for the tags of the repository.
     TagRule(tag_rule::TagRuleArguments),
+    /// Stop supplying a malicious image to anybody, and show who has it
+    ///
+    /// The command lists the pods, nodes and accounts that have the image, and asks first. The recall holds under every
+    /// name, for every platform, and while the cache nodes are down. It stops neither running pods nor direct pulls. Exits
+    /// with 3 if an image is left out, or if a cache node or a proxy has not confirmed the change.
+    Recall(recall::RecallArguments),
+    /// List who has pulled which image
+    #[command(mut_arg("admin", remote_nodes::allow))]
+    Pulls(pulls::PullsArguments),
     /// Remove images from the cache, by name or by pattern
     ///
     /// A removed image is deleted after a grace period of an hour (storage.unused_grace_seconds), unless it is pulled
-    /// before then. gc deletes it immediately. Images that are in use, pinned or frozen stay; if you have named such an
+    /// before then. gc deletes it immediately. Images that are in use, pinned or frozen stay, unless they are
+    /// recalled; if you have named such an
     /// image, the command exits with 3.
     ///
     /// With a pattern or --all, the command lists what would go and asks first. It removes only the matching images
@@ -200,6 +212,8 @@ impl Command {
             Self::Rollback(arguments) => tags::rollback(arguments).await,
             Self::Unfreeze(arguments) => tags::unfreeze(arguments).await,
             Self::TagRule(arguments) => tag_rule::run(arguments).await,
+            Self::Recall(arguments) => recall::run(arguments).await,
+            Self::Pulls(arguments) => pulls::run(arguments).await,
             Self::Remove(arguments) => remove::run(arguments).await,
             Self::Shared(SharedCommand(command)) => match command {
                 AdminCommand::Pin(images) => pin_and_remove::run(Change::Pin, images).await,

@@ -19,7 +19,7 @@ use proto::traffic::Period;
 use reports::explain::digest;
 use reports::monitor::Monitor;
 use reports::tags::{History, TaggedImage};
-use reports::{ReportError, images, proxy_name, removals, traffic};
+use reports::{ReportError, images, proxy_name, pulls, removals, traffic};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -66,6 +66,7 @@ pub(crate) fn router(monitor: Arc<Monitor>, actions: Arc<dyn Actions>) -> Router
         .route("/image", get(get_image))
         .route("/sources", get(get_sources))
         .route("/removals", get(get_removals))
+        .route("/pulls", get(get_pulls))
         .route("/prefetches", get(get_prefetches))
         .route("/actions", post(act).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
         .method_not_allowed_fallback(async || {
@@ -138,6 +139,13 @@ async fn get_removals(State(api): Shared, Query(parameters): Query<Parameters>) 
     let all = removals::list(api.monitor.cluster(), parameters.text("query")).await?;
     let page: Vec<_> = all.iter().skip(offset).take(limit).collect();
     Ok(Json(json!({"removals": page, "total": all.len()})))
+}
+
+async fn get_pulls(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
+    let pulls = pulls::search(api.monitor.cluster(), parameters.text("query"), parameters.range()?.1).await?;
+    let mut document = json!(pulls);
+    document["gaps"] = json!(pulls.gaps());
+    Ok(Json(document))
 }
 
 async fn get_prefetches(State(api): Shared) -> Reply {

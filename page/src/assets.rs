@@ -36,6 +36,7 @@ pub(crate) const FILES: &[(&str, &str)] = files!["../static/":
     "views/nodes.js",
     "views/overview.js",
     "views/prefetches.js",
+    "views/pulls.js",
     "views/removals.js",
     "views/sources.js",
 ];
@@ -53,6 +54,7 @@ pub(crate) const MANUAL: &[(&str, &str)] = files!["../../":
     "docs/reference/traffic.md",
     "docs/runbooks/only-copy.md",
     "docs/runbooks/outage.md",
+    "docs/runbooks/recall.md",
 ];
 
 /// Serves the file that a request names.

@@ -13,6 +13,7 @@ import { manual, manualOfView } from "./views/manual.js";
 import { nodes } from "./views/nodes.js";
 import { overview } from "./views/overview.js";
 import { prefetches } from "./views/prefetches.js";
+import { pulls } from "./views/pulls.js";
 import { removals } from "./views/removals.js";
 import { sources } from "./views/sources.js";
 
@@ -23,7 +24,7 @@ const SEARCH_DELAY_MS = 150;
 /** A view stays for this many failed refreshes, so that one lost request does not cost the user's place. */
 const FAILURES_IGNORED = 1;
 /** @type {Map<string, import("../types.js").View>} */
-const VIEWS = new Map(Object.entries({ overview, images, image, nodes, sources, removals, prefetches, manual }));
+const VIEWS = new Map(Object.entries({ overview, images, image, nodes, sources, removals, pulls, prefetches, manual }));
 
 const main = byId("main", HTMLElement);
 const search = byId("search", HTMLInputElement);
@@ -55,7 +56,7 @@ async function refresh() {
     update(byId("cluster", HTMLElement), h("p", null, h("strong", null, known.name), suffix));
     const hasPrefetches = known.environment === "kubernetes";
     byId("prefetches", HTMLElement).hidden = !hasPrefetches;
-    byId("last-view", HTMLElement).textContent = hasPrefetches ? "6" : "5";
+    byId("last-view", HTMLElement).textContent = hasPrefetches ? "7" : "6";
     byId("updated", HTMLElement).textContent = `Updated at ${new Date().toLocaleTimeString("en-GB")}`;
     failures = 0;
     if (page.isLoading) pause = RETRY_MS;
@@ -113,7 +114,7 @@ function show(name, hash, title, content) {
 function applySearch() {
   clearTimeout(searchTimer);
   const { name, parameters } = route();
-  if (name === "images" || name === "removals") {
+  if (["images", "removals", "pulls"].includes(name)) {
     location.replace(link(name, { ...parameters, query: search.value, offset: null }));
   } else {
     location.hash = link("images", { query: search.value });

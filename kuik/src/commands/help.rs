@@ -17,7 +17,7 @@ const BEGIN_ON_KUBERNETES: &str = "  kubectl kuik status           See whether t
   kubectl kuik help COMMAND     Read about a command, with examples";
 
 /// Commands, each with the names that other programs have for it.
-const OTHER_NAMES: [(&str, &[&str]); 12] = [
+const OTHER_NAMES: [(&str, &[&str]); 14] = [
     ("chaos", &["drill", "fire-drill", "test"]),
     ("images", &["ls", "list", "get", "image", "search"]),
     ("warm", &["pull", "fetch", "add", "cache"]),
@@ -30,11 +30,16 @@ const OTHER_NAMES: [(&str, &[&str]); 12] = [
     ("save", &["export"]),
     ("load", &["import", "push"]),
     ("rollback", &["undo", "revert"]),
+    ("recall", &["ban", "block", "deny", "quarantine", "revoke"]),
+    ("pulls", &["audit", "who"]),
 ];
 
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Inspect", &["status", "images", "explain", "top", "page"]),
-    ("Images", &["warm", "prefetch", "pin", "unpin", "remove", "gc"]),
+    ("Inspect", &["status", "images", "explain", "pulls", "top", "page"]),
+    (
+        "Images",
+        &["warm", "prefetch", "pin", "unpin", "remove", "gc", "recall"],
+    ),
     ("Archives", &["save", "load", "rescue"]),
     ("Tags", &["history", "rollback", "freeze", "unfreeze", "tag-rule"]),
     ("Test", &["check", "preflight", "chaos"]),

@@ -38,12 +38,7 @@ impl ImageList {
     pub(super) fn read(&self) -> Result<Vec<ImageReference>, String> {
         let mut images = self.images.clone();
         for file in &self.file {
-            let (name, read) = if file == Path::new("-") {
-                ("standard input".into(), small_file::read_from(std::io::stdin()))
-            } else {
-                (file.to_string_lossy(), small_file::read(file))
-            };
-            let bytes = read.map_err(|error| format!("cannot read {name}: {error}"))?;
+            let (name, bytes) = read_file(file)?;
             let listed = parse_list(&bytes).map_err(|mistake| format!("{name} is not a list of images: {mistake}"))?;
             if listed.is_empty() {
                 return Err(format!("{name} names no image"));
@@ -93,6 +88,17 @@ impl ImageList {
     }
 }
 
+/// Reads a file, or standard input for `-`. Returns its name for messages, and its content.
+pub(super) fn read_file(file: &Path) -> Result<(String, Vec<u8>), String> {
+    let (name, read) = if file == Path::new("-") {
+        ("standard input".to_owned(), small_file::read_from(std::io::stdin()))
+    } else {
+        (file.display().to_string(), small_file::read(file))
+    };
+    let bytes = read.map_err(|error| format!("cannot read {name}: {error}"))?;
+    Ok((name, bytes))
+}
+
 fn is_repository(image: &ImageReference) -> bool {
     image.tag.is_none() && image.digest.is_none()
 }
@@ -114,7 +120,7 @@ fn parse_argument(text: &str) -> Result<ImageReference, String> {
     parse_name(text)
 }
 
-fn parse_list(bytes: &[u8]) -> Result<Vec<ImageReference>, Mistake> {
+pub(super) fn parse_list(bytes: &[u8]) -> Result<Vec<ImageReference>, Mistake> {
     let text = decode(bytes)?.replace("\r\n", "\n");
     let mut images = Vec::new();
     for (line, content) in (1..).zip(text.split(['\n', '\r'])) {

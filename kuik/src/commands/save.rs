@@ -54,6 +54,9 @@ pub(crate) struct SaveArguments {
     /// Take only the cached images that meet this condition (repeatable)
     #[arg(long, value_name = "CONDITION", value_enum, value_delimiter = ',', requires = "cached", conflicts_with_all = ["images", "file"])]
     only: Vec<Condition>,
+    /// Also take recalled images, as evidence
+    #[arg(long, requires = "cached")]
+    with_recalled: bool,
     /// Read all images from the registry of kube-image-keeper v1, such as http://127.0.0.1:5000
     #[arg(long, value_name = "URL")]
     #[allow(rustdoc::bare_urls, reason = "a help text")]
@@ -91,7 +94,7 @@ pub(crate) async fn run(arguments: SaveArguments) -> Result<Ended, Failure> {
             let note = "a registry may have lost more images than the cache knows of; run kuik check before you save";
             eprintln!("note: {}", hints::adapted(note));
         }
-        Box::new(cache)
+        Box::new(cache.with_recalled(arguments.with_recalled))
     } else {
         if arguments.cluster.data.is_some() || arguments.cluster.is_on_kubernetes() {
             eprintln!("note: without --cached, the images come from their registries and not from the cluster");
@@ -155,7 +158,8 @@ async fn cached_images(
             Condition::Private => image.private,
         };
         let is_left_out = image.subject.is_some() && (arguments.no_signatures || !arguments.platform.is_empty());
-        !is_left_out && !image.removed && arguments.only.iter().all(holds)
+        let is_withheld = !arguments.with_recalled && inventory.recalled.contains(&image.name());
+        !is_left_out && !is_withheld && !image.removed && arguments.only.iter().all(holds)
     };
     let images = inventory
         .images
@@ -179,6 +183,9 @@ async fn cached_images(
         .iter()
         .map(ImageReference::canonical)
         .filter(|name| !available.contains(name));
+    if !arguments.with_recalled && !inventory.recalled.is_empty() {
+        eprintln!("note: recalled images are left out; --with-recalled saves them as evidence");
+    }
     if inventory.lacks_versions {
         let note = "the cache nodes are too old to list earlier versions of tags; to save one that kuik history lists, \
                     name it as NAME@DIGEST";

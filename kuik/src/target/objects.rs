@@ -58,6 +58,14 @@ pub(crate) struct NodeSpec {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct NodeStatus {
     pub(crate) node_info: NodeInfo,
+    /// The largest images of the node, by default at most 50.
+    pub(crate) images: Vec<NodeImage>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeImage {
+    pub(crate) names: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -119,6 +127,7 @@ pub(crate) struct PodSpec {
     pub(crate) node_name: Option<String>,
     pub(crate) containers: Vec<Container>,
     pub(crate) init_containers: Vec<Container>,
+    pub(crate) ephemeral_containers: Vec<Container>,
     pub(crate) service_account_name: Value,
     pub(crate) image_pull_secrets: Value,
     pub(crate) security_context: Value,
@@ -148,6 +157,7 @@ pub(crate) struct PodStatus {
     conditions: Vec<Condition>,
     pub(crate) container_statuses: Vec<ContainerStatus>,
     pub(crate) init_container_statuses: Vec<ContainerStatus>,
+    pub(crate) ephemeral_container_statuses: Vec<ContainerStatus>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -40,7 +40,8 @@ pub(crate) async fn cache(running: &RunningCluster, arguments: &ClusterArguments
     })))
 }
 
-fn channel(arguments: ClusterArguments, node: String) -> Channel {
+/// Returns a channel whose tunnel opens with its first request.
+pub(super) fn channel(arguments: ClusterArguments, node: String) -> Channel {
     Endpoint::from_static("http://tunnel.invalid")
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(SILENCE_MAX)

@@ -157,6 +157,12 @@ function notes(details, program) {
         h(
           "p",
           null,
+          "A registry may have deleted an image on purpose, such as malware. ",
+          h("a", { href: manualLink("docs/runbooks/recall.md") }, "Recall such an image"),
+        ),
+        h(
+          "p",
+          null,
           "Save all such images to a file: ",
           command(`${program} save --cached --only only-copy -o only-copies.tar`),
         ),

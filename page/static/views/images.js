@@ -148,6 +148,7 @@ export function listAge(listedAtMs) {
  */
 export function marks(image) {
   return [
+    image.outlook_reason?.includes("[Recalled]") && badge("Recalled", "bad"),
     image.pinned && badge("Pinned", "plain"),
     image.private && badge("Private", "plain"),
     image.only_copy ? badge("Only copy", "bad") : image.stale && badge("Stale", "plain"),

@@ -18,6 +18,7 @@ const PAGE_OF_VIEW = {
   nodes: "docs/guides/scale-and-drain.md",
   sources: "docs/runbooks/outage.md",
   removals: "docs/reference/retention.md",
+  pulls: "docs/runbooks/recall.md",
   prefetches: "docs/guides/prefetch.md",
 };
 /** All pages that the program contains, as in `MANUAL` of src/assets.rs. */

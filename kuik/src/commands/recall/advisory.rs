@@ -1,0 +1,172 @@
+//! Reads the images to recall from arguments and files. Each becomes a digest or a complete name, as text.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use admin_commands::ImageArgument;
+use daemon::config_file::{Mistake, decode};
+use oci::{Digest, ImageReference};
+use reports::proxy_name;
+
+use crate::commands::image_list::{parse_list, read_file};
+
+/// Parses one image of the command line.
+pub(super) fn parse_argument(text: &str) -> Result<String, String> {
+    if text == "-" || std::path::Path::new(text).is_file() {
+        return Err("to read a list of images, use --file FILE, or --file - for standard input".to_owned());
+    }
+    match text.parse()? {
+        ImageArgument::Digest(digest) => Ok(digest.to_string()),
+        ImageArgument::ShortDigest(_) => Err("write the complete digest; kuik explain shows it".to_owned()),
+        ImageArgument::Image(image) => name_of(&image),
+    }
+}
+
+/// Returns each image of the arguments and the files once. A mistake in a file is an error before anything changes.
+pub(super) fn read(arguments: &[String], files: &[PathBuf]) -> Result<Vec<String>, String> {
+    let mut names = arguments.to_vec();
+    for file in files {
+        let (name, bytes) = read_file(file)?;
+        let listed = parse_file(&bytes)
+            .map_err(|mistake| format!("{name} has no digest, and is no list of images: {mistake}"))?;
+        if listed.is_empty() {
+            return Err(format!("{name} names no image"));
+        }
+        names.extend(listed);
+    }
+    let mut seen = BTreeSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    Ok(names)
+}
+
+/// Returns the names as the source registries have them, if the user has copied them from pods or pulls.
+pub(super) fn without_proxy(names: Vec<String>, proxy: &[SocketAddr]) -> Vec<String> {
+    let original = |name: String| match (digest(&name), name.parse()) {
+        (None, Ok(image)) => proxy_name::without_proxy(image, proxy).canonical(),
+        _ => name,
+    };
+    names.into_iter().map(original).collect()
+}
+
+/// A file is a list of images, or else any text. Only the digests of a text count, because its words cannot be told from
+/// names, and it may also name the repaired tags.
+fn parse_file(bytes: &[u8]) -> Result<Vec<String>, Mistake> {
+    let text = decode(bytes)?;
+    let is_part = |letter: char| letter.is_ascii_alphanumeric() || "@:/._-".contains(letter);
+    let mut names = Vec::new();
+    let mut listed = Ok(Vec::new());
+    for (line, content) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
+        if content.trim_start().starts_with('#') {
+            continue;
+        }
+        let words = content
+            .split(|letter| !is_part(letter))
+            .map(|word| word.trim_matches(['.', ':', '_']));
+        let exact: Vec<String> = words.filter_map(with_digest).collect();
+        if exact.is_empty()
+            && let Ok(tags) = &mut listed
+        {
+            match tags_of(content) {
+                Ok(more) => tags.extend(more),
+                Err(reason) => listed = Err(Mistake { line, reason }),
+            }
+        }
+        names.extend(exact);
+    }
+    match listed {
+        Ok(tags) => Ok([names, tags].concat()),
+        Err(mistake) if names.is_empty() => Err(mistake),
+        Err(Mistake { line, .. }) => {
+            eprintln!(
+                "note: line {line} is no image, so the file counts as a text, of which only the digests are read"
+            );
+            Ok(names)
+        }
+    }
+}
+
+/// Parses a line of a list that has no `sha256:`.
+fn tags_of(line: &str) -> Result<Vec<String>, String> {
+    if let Ok(ImageArgument::Digest(digest)) = line.split('#').next().unwrap_or_default().trim().parse() {
+        return Ok(vec![digest.to_string()]);
+    }
+    let images = parse_list(line.as_bytes()).map_err(|mistake| mistake.reason)?;
+    images.iter().map(name_of).collect()
+}
+
+/// Returns the image if a word is `DIGEST`, or ends with `@DIGEST`, or is a link to a digest.
+fn with_digest(word: &str) -> Option<String> {
+    let (name, rest) = word.split_at(word.to_ascii_lowercase().find("sha256:")?);
+    let digest = digest(&rest.to_ascii_lowercase())?;
+    let image = name
+        .strip_suffix('@')
+        .and_then(|name| parse_argument(&format!("{name}@{digest}")).ok());
+    Some(image.unwrap_or_else(|| digest.to_string()))
+}
+
+fn digest(text: &str) -> Option<Digest> {
+    text.parse().ok().filter(|digest: &Digest| digest.verifier().is_ok())
+}
+
+/// A name without a tag would silently stand for `latest`, while its author may mean all tags.
+fn name_of(image: &ImageReference) -> Result<String, String> {
+    if image.tag.is_none() && image.digest.is_none() {
+        return Err(format!(
+            "{image} has neither a tag nor a digest: a recall is for one image, not for a repository"
+        ));
+    }
+    Ok(image.canonical())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_and_advisories_are_read() {
+        let [one, two] = [b"1", b"2"].map(|text| Digest::sha256(text).to_string());
+        let (named, upper) = (format!("a.test/app@{one}"), two.to_uppercase());
+        let (bare, both) = (&two["sha256:".len()..], vec![named.as_str(), two.as_str()]);
+        for (text, expected) in [
+            (
+                format!("\u{feff}# GHSA-1\r\n{named}\r\n{two}  # arm64\r\n# {one}\r\n"),
+                both.clone(),
+            ),
+            (format!("IMAGE\n{two}\nb.test/db:1\n"), vec![&two, "b.test/db:1"]),
+            (format!("{named}\n{bare}\n"), both.clone()),
+            (
+                format!("image,digest\na.test/app:1@{one},x\na.test/app:2,\"{upper}\"\n"),
+                both.clone(),
+            ),
+            (
+                format!(
+                    "## Affected\n\nUse a.test/app:3 instead.\n\n| tag | digest |\n|---|---|\n| 1 | `{named}` |\n\nAlso **{two}**."
+                ),
+                both.clone(),
+            ),
+            (
+                format!("{{\n \"images\": [\"docker-pullable://{named}\",\n \"{two}\"]\n}}"),
+                both.clone(),
+            ),
+        ] {
+            assert_eq!(parse_file(text.as_bytes()).unwrap(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn text_without_digests_and_names_without_tags_are_refused() {
+        assert_eq!(parse_file(b"a.test/app:1\nPlease stop using it\n").unwrap_err().line, 2);
+        assert!(
+            parse_file(b"a.test/app\n")
+                .unwrap_err()
+                .reason
+                .contains("not for a repository")
+        );
+        assert!(
+            parse_argument("sha256:0123456789ab")
+                .unwrap_err()
+                .contains("complete digest")
+        );
+    }
+}

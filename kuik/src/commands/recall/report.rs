@@ -1,0 +1,313 @@
+//! The output of `kuik recall`. Pure.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use oci::Digest;
+use proto::recall::{Inspection, Subject};
+use proto::report::TagHistory;
+use reports::tags::{History, TaggedImage};
+use reports::text::{count, short_digest, since};
+use serde::Serialize;
+
+use super::damage::{Clients, Damage};
+use crate::output::hints;
+
+/// Lines of one kind beyond this number are only counted, unless the output is wide.
+const LINES_MAX: usize = 20;
+const RUNBOOK: &str = "docs/runbooks/recall.md";
+
+/// The JSON output has the same fields, which must stay stable.
+#[derive(Debug, Serialize)]
+pub(super) struct Report {
+    #[serde(rename = "images")]
+    pub(super) subjects: Vec<Subject>,
+    #[serde(flatten)]
+    damage: Damage,
+    /// The Recall objects that the command has created or changed.
+    pub(super) objects: Vec<String>,
+    /// The cache nodes and proxies that have not confirmed the change; `None` if nothing was to change.
+    not_in_force: Option<Vec<String>>,
+    /// The digests that the command recalls, or whose recalls it lifts.
+    #[serde(skip)]
+    n_digests: usize,
+    #[serde(skip)]
+    is_lift: bool,
+    #[serde(skip)]
+    ends_rollback_window: bool,
+}
+
+/// What the command shows before it asks.
+pub(super) struct Preview<'a>(&'a Report);
+
+/// The output of `--list`. The JSON output has the same fields, which must stay stable.
+#[derive(Debug, Serialize)]
+pub(super) struct List {
+    recalls: Vec<Subject>,
+    not_in_force: Vec<String>,
+}
+
+impl Report {
+    pub(super) fn new(inspection: Inspection, damage: Damage, is_lift: bool) -> Self {
+        let changed = inspection
+            .subjects
+            .iter()
+            .filter(|subject| !is_lift || subject.reason.is_some());
+        Self {
+            n_digests: BTreeSet::from_iter(changed.filter_map(|subject| subject.digest.as_ref())).len(),
+            subjects: inspection.subjects,
+            damage,
+            objects: Vec::new(),
+            not_in_force: None,
+            is_lift,
+            ends_rollback_window: inspection.ends_rollback_window && !is_lift,
+        }
+    }
+
+    pub(super) fn preview(&self) -> Preview<'_> {
+        Preview(self)
+    }
+
+    /// Takes the state `after` the change, which has the subjects with a digest in the same order.
+    pub(super) fn complete(&mut self, after: Inspection, not_in_force: Vec<String>) {
+        let changed = self.subjects.iter_mut().filter(|subject| subject.digest.is_some());
+        for (subject, after) in changed.zip(after.subjects) {
+            (subject.reason, subject.recalled_at_ms, subject.images) =
+                (after.reason, after.recalled_at_ms, after.images);
+        }
+        self.not_in_force = Some(not_in_force);
+    }
+
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.not_in_force.iter().flatten().next().is_some()
+            || self.subjects.iter().any(|subject| subject.problem.is_some())
+    }
+
+    /// Returns the lines about who has the image of a subject.
+    fn holders(&self, subject: &Subject) -> [Vec<String>; 3] {
+        let is_own = |digest: &str| subject.related.iter().any(|related| related.as_str() == digest);
+        let pods = self.damage.pods.iter().filter(|one| is_own(&one.digest)).map(|one| {
+            let state = if one.running { "" } else { ", not running" };
+            let path = if one.rewritten { "" } else { ", not rewritten" };
+            format!("{}, container {}, on {}{state}{path}", one.pod, one.container, one.node)
+        });
+        let nodes = self.damage.nodes.iter().filter(|(digest, _)| is_own(digest));
+        let nodes = BTreeSet::from_iter(nodes.flat_map(|(_, nodes)| nodes).cloned());
+        let pulls = self
+            .damage
+            .pulls
+            .iter()
+            .filter(|pull| is_own(&pull.digest))
+            .map(|pull| {
+                let (times, ago) = (count(pull.count, "pull"), since(pull.last_ms));
+                format!("{}, as {}: {times}, the last {ago} ago", pull.client, pull.name())
+            });
+        [pods.collect(), nodes.into_iter().collect(), pulls.collect()]
+    }
+
+    /// Returns what the recall does not stop in this cluster.
+    fn limits(&self) -> Vec<String> {
+        let Clients::Pods { has_mirrors } = self.damage.clients else {
+            return vec![
+                "machines that have pulled the image keep it, and its containers go on".to_owned(),
+                "clients that use kuik as a mirror turn to the registry, and child caches need a recall of their own"
+                    .to_owned(),
+            ];
+        };
+        let (pods, nodes) = (&self.damage.pods, self.damage.nodes.values().flatten());
+        let n_pods = |is_counted: fn(&&super::damage::Container) -> bool| {
+            BTreeSet::from_iter(pods.iter().filter(is_counted).map(|one| &one.pod)).len() as u64
+        };
+        let (n_running, n_direct) = (n_pods(|one| one.running), n_pods(|one| !one.rewritten));
+        let n_nodes = BTreeSet::from_iter(nodes).len() as u64;
+        let direct = if n_direct > 0 {
+            format!(" ({n_direct} of the pods above)")
+        } else {
+            String::new()
+        };
+        [
+            (n_running > 0).then(|| format!("running pods go on ({n_running}): stop them, and rotate the secrets that they can read")),
+            (n_nodes > 0).then(|| format!("nodes keep their copies ({n_nodes}), and start new pods from them without a pull")),
+            Some(format!("pods that are not rewritten pull from the registry{direct}, as all new pods do while the webhook or the cache is down")),
+            has_mirrors.then(|| "the container runtimes use kuik as a mirror, and turn to the registry when kuik refuses".to_owned()),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
+    }
+}
+
+impl fmt::Display for Preview<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (report, mut unseen) = (self.0, Vec::new());
+        for subject in &report.subjects {
+            let Some(digest) = &subject.digest else {
+                writeln!(
+                    f,
+                    "{} is LEFT OUT: {}\n",
+                    subject.name,
+                    hints::adapted(subject.problem.as_deref().unwrap_or_default())
+                )?;
+                continue;
+            };
+            let [pods, nodes, pulls] = report.holders(subject);
+            let versions = subject
+                .earlier_version_of
+                .iter()
+                .map(|tag| format!("an earlier version of {tag}"));
+            let cached = Vec::from_iter(subject.images.keys().cloned().chain(versions));
+            let is_unseen = [&cached, &pods, &nodes, &pulls].iter().all(|lines| lines.is_empty());
+            if is_unseen && subject.name.ends_with(digest.as_str()) && subject.reason.is_none() {
+                unseen.push(subject.name.clone());
+                continue;
+            }
+            writeln!(f, "{}", subject.name)?;
+            if !subject.name.ends_with(digest.as_str()) {
+                writeln!(f, "  digest {digest}")?;
+            }
+            let note = subject
+                .resolved_by_registry
+                .then(|| "the tag is not cached, so this is the digest at its registry now".to_owned());
+            write_lines(f, "  note      ", &Vec::from_iter(note))?;
+            write_lines(f, "  recalled  ", &Vec::from_iter(subject.reason.clone()))?;
+            for (label, lines) in [
+                ("  cached as ", cached),
+                ("  pods      ", pods),
+                ("  nodes     ", nodes),
+                ("  pulled by ", pulls),
+            ] {
+                write_lines(f, label, &lines)?;
+            }
+            writeln!(f)?;
+        }
+        if !unseen.is_empty() {
+            writeln!(f, "Not cached, and no pod or pull is known:")?;
+            write_lines(f, "  ", &unseen)?;
+            writeln!(f)?;
+        }
+        write_lines(f, "note: ", &report.damage.notes)?;
+        if report.ends_rollback_window {
+            writeln!(
+                f,
+                "note: a recall ends the time in which the last upgrade of kuik can be rolled back"
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// The result of the change; nothing after a dry run.
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(not_in_force) = &self.not_in_force else {
+            return Ok(());
+        };
+        let images = count(self.n_digests as u64, "image");
+        match (self.is_lift, not_in_force.is_empty()) {
+            (false, true) => writeln!(f, "\nRecalled {images}. All cache nodes and proxies have confirmed it.")?,
+            (false, false) => writeln!(f, "\nRecalled {images}, but the recall is NOT in force on:")?,
+            (true, true) => writeln!(
+                f,
+                "\nThe recall of {images} is lifted. All cache nodes and proxies have confirmed it."
+            )?,
+            (true, false) => writeln!(f, "\nThe recall of {images} is lifted, but that is NOT confirmed by:")?,
+        }
+        write_lines(f, "  ", not_in_force)?;
+        write_lines(f, "Recall object: ", &self.objects)?;
+        if self.is_lift {
+            return Ok(());
+        }
+        let tags = self.subjects.iter().flat_map(|subject| &subject.images);
+        let ways_out = BTreeSet::from_iter(tags.filter_map(|(name, history)| way_out(name, history.clone()?)));
+        for way_out in ways_out {
+            writeln!(f, "\n{}", hints::adapted(&way_out))?;
+        }
+        writeln!(
+            f,
+            "\nThe recall does not stop everything ({RUNBOOK} has the next steps):"
+        )?;
+        self.limits().iter().try_for_each(|limit| writeln!(f, "  - {limit}"))
+    }
+}
+
+/// Says how a tag gets a working image. The history has no earlier version that is recalled.
+fn way_out(name: &str, history: TagHistory) -> Option<String> {
+    let history = History::new(&TaggedImage::of(&name.parse().ok()?).ok()?, Some(history)).ok()?;
+    let earlier = history.history.versions.iter().skip(1).find(|version| version.cached);
+    Some(match (history.previous(), earlier) {
+        (Ok(previous), _) => format!(
+            "{name} has an earlier image, {}. If it is safe, run:\n  kuik rollback {name}",
+            short_digest(previous)
+        ),
+        (_, Some(earlier)) => {
+            let digest = short_digest(&earlier.digest);
+            format!("{name} has an earlier image, {digest}. If it is safe, run:\n  kuik freeze {name} --at {digest}")
+        }
+        (_, None) if history.history.frozen => {
+            format!(
+                "{name} has no earlier image in the cache, and is frozen. To let it follow its registry again, run:\n  kuik unfreeze {name}"
+            )
+        }
+        (_, None) => format!(
+            "{name} has no earlier image in the cache. Its pulls fail until its registry has another image under the tag."
+        ),
+    })
+}
+
+impl List {
+    pub(super) fn new(inspection: Inspection, not_in_force: Vec<String>) -> Self {
+        let mut recalls = inspection.subjects;
+        recalls.sort_by_key(|subject| subject.recalled_at_ms);
+        Self { recalls, not_in_force }
+    }
+}
+
+impl fmt::Display for List {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.recalls.is_empty() {
+            return writeln!(f, "no image is recalled");
+        }
+        for subject in &self.recalls {
+            // The complete digest stands alone, so that it can be copied.
+            writeln!(f, "{}", subject.digest.as_ref().map_or("", Digest::as_str))?;
+            let when = format!(
+                "{} ago: {}",
+                since(subject.recalled_at_ms.unwrap_or(0)),
+                subject.reason.as_deref().unwrap_or_default()
+            );
+            write_lines(f, "  recalled  ", &[when])?;
+            write_lines(
+                f,
+                "  named as  ",
+                &Vec::from_iter(subject.name.split_once('@').map(|(name, _)| name.to_owned())),
+            )?;
+            write_lines(f, "  cached as ", &Vec::from_iter(subject.images.keys().cloned()))?;
+        }
+        if !self.not_in_force.is_empty() {
+            writeln!(f, "\nThe recalls are NOT in force on:")?;
+        }
+        write_lines(f, "  ", &self.not_in_force)
+    }
+}
+
+/// Writes each line after the label. Complete digests in names are shortened.
+fn write_lines(f: &mut fmt::Formatter<'_>, label: &str, lines: &[String]) -> fmt::Result {
+    let n_shown = if f.alternate() {
+        lines.len()
+    } else {
+        lines.len().min(LINES_MAX)
+    };
+    for line in &lines[..n_shown] {
+        match line
+            .split_once('@')
+            .filter(|(_, digest)| !f.alternate() && digest.parse::<Digest>().is_ok())
+        {
+            Some((name, digest)) => writeln!(f, "{label}{name}@{}", short_digest(digest))?,
+            None => writeln!(f, "{label}{line}")?,
+        }
+    }
+    if n_shown < lines.len() {
+        writeln!(f, "{label}and {} more, which -o wide lists", lines.len() - n_shown)?;
+    }
+    Ok(())
+}
