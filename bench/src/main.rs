@@ -24,6 +24,7 @@ mod planning;
 mod plot;
 mod rate;
 mod readme;
+mod recalls;
 mod report;
 mod runtime_pulls;
 mod scale;
@@ -82,6 +83,8 @@ enum Command {
     Planning,
     /// Draw the README's plot from the figures in the manual, without measuring
     Readme,
+    /// Benchmark manifests per second with and without 10,000 recalls and the log of pulls
+    Recalls,
     /// Benchmark 1 to 9 cache nodes on capped links, and a storm of first pulls; needs root
     Scale(scale::Plan),
     /// Benchmark a cache node with a million tags against one with a thousand
@@ -116,6 +119,10 @@ fn main() -> Result<()> {
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
         Some(Command::Planning) => return report(&planning::run()?, Path::new("bench-planning.json")),
         Some(Command::Readme) => return write_plot(&readme::svg()?, &readme::path()),
+        Some(Command::Recalls) => {
+            let figures = scratch::run_with_temporary_files(recalls::run)?;
+            return report(&figures, Path::new("bench-recalls.json"));
+        }
         Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
         Some(Command::Store(plan)) => return report(&store::run(plan)?, Path::new("bench-store.json")),
         Some(Command::Scale(_) | Command::Swarm(_)) if !e2e::isolation::is_inside() => return swarm::run_isolated(),

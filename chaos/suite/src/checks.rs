@@ -33,7 +33,7 @@ pub(crate) struct Violation {
 
 type Check = fn(&History, Promise) -> Vec<Violation>;
 
-const CHECKS: [Check; 13] = [
+const CHECKS: [Check; 14] = [
     failed_steps,
     wrong_bytes,
     ignored_rules,
@@ -43,6 +43,7 @@ const CHECKS: [Check; 13] = [
     second_clusters,
     lost_quorums,
     leaks,
+    recalled_pulls,
     tag_reads::outdated,
     tag_reads::backwards,
     tag_reads::incomplete,
@@ -151,6 +152,14 @@ fn leaks(history: &History, _: Promise) -> Vec<Violation> {
         text: format!("a client without access got a private image: {url}"),
     };
     history.leaks.iter().map(leak).collect()
+}
+
+fn recalled_pulls(history: &History, _: Promise) -> Vec<Violation> {
+    let pull = |(at, url): &(Duration, String)| Violation {
+        at: *at,
+        text: format!("a client got a recalled image: {url}"),
+    };
+    history.recalled_pulls.iter().map(pull).collect()
 }
 
 fn lost_images(history: &History, _: Promise) -> Vec<Violation> {

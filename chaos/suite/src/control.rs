@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use e2e::Host;
+use proto::extended::extended_client::ExtendedClient;
+use proto::extended::{Recall, SetRecallsRequest};
 use proto::v1::control_client::ControlClient;
 use proto::v1::{
     GetTagRulesRequest, GrantRequest, RepositoryRules, SetSizeRequest, SetTagRulesRequest, SetZonesRequest,
@@ -95,6 +97,18 @@ pub(crate) fn grant(node: &Host, tls: &ClientTlsConfig, request: GrantRequest) -
     call(node, tls, async |mut client| client.grant(request).await.map(drop)).context("request a grant")
 }
 
+/// Recalls the images in `put`, and lifts the recalls of the digests in `lift`, through a node.
+///
+/// # Errors
+/// If the node does not record the change.
+pub(crate) fn set_recalls(node: &Host, tls: &ClientTlsConfig, put: Vec<String>, lift: Vec<String>) -> Result<()> {
+    let (mut request, mut recall) = (SetRecallsRequest::default(), Recall::default());
+    (recall.reason, recall.images) = ("chaos".to_owned(), put);
+    (request.put, request.lift) = (vec![recall], lift);
+    let send = async |channel| ExtendedClient::new(channel).set_recalls(request).await.map(drop);
+    connect(node, (node.address, GRPC_PORT).into(), tls, send).context("set the recalls")
+}
+
 fn call<T: Send>(
     node: &Host,
     tls: &ClientTlsConfig,
@@ -109,11 +123,22 @@ fn call_at<T: Send>(
     tls: &ClientTlsConfig,
     send: impl AsyncFnOnce(ControlClient<Channel>) -> Result<T, Status> + Send,
 ) -> Result<T> {
+    connect(host, address, tls, async |channel| {
+        send(ControlClient::new(channel)).await
+    })
+}
+
+fn connect<T: Send>(
+    host: &Host,
+    address: SocketAddr,
+    tls: &ClientTlsConfig,
+    send: impl AsyncFnOnce(Channel) -> Result<T, Status> + Send,
+) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     host.enter(|| {
         runtime.block_on(async {
             let endpoint = endpoint_at(address, tls)?.timeout(TIMEOUT);
-            Ok(send(ControlClient::new(endpoint.connect().await?)).await?)
+            Ok(send(endpoint.connect().await?).await?)
         })
     })?
 }

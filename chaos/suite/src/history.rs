@@ -27,6 +27,8 @@ pub(crate) struct History {
     pub(crate) tag_reads: Vec<TagRead>,
     /// When a client without access got the private image, and how.
     pub(crate) leaks: Vec<(Duration, String)>,
+    /// When a client got a recalled image, and how.
+    pub(crate) recalled_pulls: Vec<(Duration, String)>,
     /// When the leader changed, and the ordinal of the new one.
     pub(crate) leaders: Vec<(Duration, Option<u32>)>,
     /// Steps that failed, such as the recovery from a fault.

@@ -13,6 +13,7 @@
 //! | `turnover` | keeps the cache full, if the seed is odd |
 //! | `held_tags` | freezes a tag, gives another a cool-down, and moves both at the source |
 //! | `moving_tag`, `private_image` | read a tag that keeps moving, and request a private image without access |
+//! | `recalled_images` | recalls images, and keeps requesting them |
 //! | `history`, `acknowledged`, `last_write` | the observations, and the images and writes that the cluster must not lose |
 //! | `checks`, `gaps` | judge the history, and find the times without a commit; pure |
 //! | `report` | text, JSON, and the page of [`drill`] |
@@ -46,6 +47,7 @@ mod plan;
 mod private_image;
 mod prober;
 mod processes;
+mod recalled_images;
 mod report;
 mod run;
 mod site;

@@ -30,6 +30,7 @@ use crate::plan::{Plan, PlanOptions, Round};
 use crate::private_image::PrivateImage;
 use crate::prober::Prober;
 use crate::processes::Processes;
+use crate::recalled_images::{self, RecalledImages};
 use crate::report::{Report, Summary};
 use crate::site::Site;
 use crate::source::Published;
@@ -182,6 +183,9 @@ impl<'site> Run<'site> {
                     outlooks::cache_moved_image(site)?;
                     let private = PrivateImage::cache(site)?;
                     threads.push(scope.spawn(move || private.request_until(site, recorder, ended)));
+                    let recalled = RecalledImages::recall(site)?;
+                    threads.push(scope.spawn(move || recalled.request_until(site, recorder, ended)));
+                    scope.spawn(|| recalled_images::change_until(site, ended));
                     threads.push(scope.spawn(|| moving_tag::read_until(site, recorder, ended)));
                 }
                 self.follow_plan(processes)

@@ -51,7 +51,7 @@ impl Cluster {
         let port = testkit::free_port();
         let (admin, file) = (
             format!("127.0.0.1:{port}"),
-            self.data().join(format!("proxy-{port}.toml")),
+            self.data().join(format!("config/proxy-{port}.toml")),
         );
         let config = config
             .replace(self.proxy().admin.trim_start_matches("http://"), &admin)

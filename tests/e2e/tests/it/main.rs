@@ -26,6 +26,7 @@ mod packages;
 mod page;
 mod platforms;
 mod pull;
+mod recalls;
 mod relay;
 mod releases;
 mod resize;

@@ -13,13 +13,13 @@ use testkit::{Fault, Image, On, Stage, free_port, image};
 use crate::archives::{app, assert_has, assert_serves, expect};
 use crate::faults::world::{HOST, RECOVERY_MAX, World, blob_url, digests, manifest_url, name};
 
-const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// The account `ci` with [`TOKEN`].
-const LOGIN: &str = "Basic Y2k6MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
-const OPEN: &str = "anonymous = true";
+pub(crate) const LOGIN: &str = "Basic Y2k6MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
+pub(crate) const OPEN: &str = "anonymous = true";
 
 /// Returns the URL of a new shared port, and its settings, which end with `more`.
-fn port(more: &str) -> (String, String) {
+pub(crate) fn port(more: &str) -> (String, String) {
     let address = format!("127.0.0.1:{}", free_port());
     let settings = format!("[share]\nlisten = '{address}'\nregistries = ['{HOST}']\nplain_http = true\n{more}\n");
     (format!("http://{address}"), settings)

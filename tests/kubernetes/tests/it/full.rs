@@ -30,6 +30,7 @@ mod page;
 mod prefetch;
 mod private;
 mod publishing;
+mod recalls;
 mod releases;
 mod rollouts;
 mod runtimes;

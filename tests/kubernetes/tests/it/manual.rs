@@ -33,7 +33,7 @@ fn remove_all(fixture: &Fixture) -> Result<()> {
            kubectl delete pods --all --namespace $namespace --force --grace-period=0
          done
          kubectl delete --ignore-not-found namespace/{NAMESPACE} namespace/{NAMESPACE}-proxy \
-           crd/cachedimages.kuik.enix.io crd/prefetches.kuik.enix.io crd/repositories.kuik.enix.io"
+           crd/cachedimages.kuik.enix.io crd/prefetches.kuik.enix.io crd/recalls.kuik.enix.io crd/repositories.kuik.enix.io"
     ))?;
     fixture.infra().free_volumes()
 }

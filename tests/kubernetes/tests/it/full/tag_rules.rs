@@ -183,7 +183,7 @@ fn restore_tag(fixture: &Fixture, repository: &str, digest: &str) -> Result<()> 
 }
 
 /// Runs a script in the cluster's network.
-fn in_network(fixture: &Fixture, script: &str) -> Result<String> {
+pub(super) fn in_network(fixture: &Fixture, script: &str) -> Result<String> {
     fixture
         .infra()
         .exec(&fixture.cluster().nodes()?[0], &["sh", "-c", script])
