@@ -9,7 +9,7 @@ use daemon::admin::AdminError;
 use daemon::runtime::one_line;
 use distribution::{ManifestAnswer, ManifestQuery, PullHistory, Source};
 use meta::{Read, ReadError, view};
-use oci::{Digest, Repository};
+use oci::{Digest, Repository, rewritten};
 use proto::pulls::{LIMIT_MAX, Pull, PullsReport, proxy_client};
 use raft::MetaHandle;
 use tokio::sync::Semaphore;
@@ -155,6 +155,7 @@ fn spellings(state: &impl Read, word: &str) -> Result<Vec<String>, ReadError> {
     let digest = word.rsplit('@').next().and_then(|text| text.parse::<Digest>().ok());
     Ok(match digest.filter(|digest| digest.verifier().is_ok()) {
         Some(digest) => view::related(state, &digest)?.iter().map(Digest::to_string).collect(),
-        None => vec![word.to_owned()],
+        // Users copy names from pods.
+        None => vec![rewritten::split(word).map_or(word, |(_, name)| name).to_owned()],
     })
 }

@@ -163,7 +163,10 @@ impl CacheNodes {
     }
 
     /// Sets all recalls, and returns the resulting list as JSON.
-    pub(crate) async fn set_recalls(&self, request: SetRecallsRequest) -> Result<String, CacheNodesError> {
+    pub(crate) async fn set_recalls(
+        &self,
+        request: SetRecallsRequest,
+    ) -> Result<proto::recall::Recorded, CacheNodesError> {
         let send = |node: ControlNode| {
             let request = with_deadline(request.clone());
             async move {
@@ -171,7 +174,8 @@ impl CacheNodes {
                     Err(status) if status.code() == Code::Unimplemented => {
                         Err(Status::unavailable("it runs an earlier version: complete the upgrade"))
                     }
-                    reply => Ok(reply?.into_inner().json),
+                    reply => serde_json::from_str(&reply?.get_ref().json)
+                        .map_err(|error| Status::internal(error.to_string())),
                 }
             }
         };

@@ -19,7 +19,7 @@ pub use cached_image::{
 pub use prefetch::{MissingOnNode, Prefetch, PrefetchSpec, PrefetchStatus, PrefetchedImage, WorkloadSelector};
 pub(crate) use problem::Problem;
 pub use proto::object_names::ANNOTATION_FORCE_UPDATE;
-pub(crate) use recall::Recall;
+pub(crate) use recall::{Recall, RecallStatus, RecalledIndex};
 pub use repository::{Repository, RepositorySpec, RepositoryStatus, TagRule};
 
 /// Label of a CachedImage with the name of its Repository, hashed if it is too long for a label.

@@ -16,14 +16,14 @@ use kube::runtime::reflector::{self, Store};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, ResourceExt};
 use proto::extended::{self, SetRecallsRequest};
-use proto::recall::{CONDITION_APPLIED, CONFIG_MAP_KEY, RecallList};
+use proto::recall::{CONDITION_APPLIED, CONFIG_MAP_KEY, RecallList, Recorded};
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::cache_nodes::CacheNodes;
 use crate::config::Install;
-use crate::crd::Recall;
+use crate::crd::{Recall, RecallStatus, RecalledIndex};
 use crate::plan::condition::{Finding, condition};
 
 /// Interval between resends. A new cluster of cache nodes, or a recovered one, may lack recalls.
@@ -89,9 +89,10 @@ impl Sender {
         // If two objects name a digest, the reason of the older one counts.
         objects.sort_by_key(|object| (object.creation_timestamp(), object.name_any()));
         let has_recalls = !objects.is_empty();
-        let problem = match self.cache_nodes.set_recalls(request(&objects)).await {
-            Ok(list) => {
-                self.write_config_map(list).await.err().map(|error| {
+        let recorded = self.cache_nodes.set_recalls(request(&objects)).await;
+        let problem = match &recorded {
+            Ok(recorded) => {
+                self.write_config_map(&recorded.list).await.err().map(|error| {
                     let name = &self.config_map;
                     ("NotSaved", format!("the cache nodes have it, but a new proxy would lack it while they are down: cannot write the ConfigMap {name}: {error}"))
                 })
@@ -99,12 +100,12 @@ impl Sender {
             Err(error) => {
                 // An outage does not end the recalls that the cache nodes have.
                 objects.retain(|object| !was_applied(object));
-                Some(("NotRecorded", one_line(&error)))
+                Some(("NotRecorded", one_line(error)))
             }
         };
         let outdated = objects
             .iter()
-            .filter_map(|object| Some((object, new_status(object, problem.as_ref())?)));
+            .filter_map(|object| Some((object, new_status(object, recorded.as_ref().ok(), problem.as_ref())?)));
         for (object, status) in outdated.take(STATUSES_MAX) {
             let (name, parameters, patch) = (object.name_any(), PatchParams::default(), Patch::Merge(status));
             if !matches!(
@@ -124,8 +125,8 @@ impl Sender {
     }
 
     /// An unchanged list is no write for the API server. Somebody may have emptied the ConfigMap since the last one.
-    async fn write_config_map(&self, json: String) -> Result<(), String> {
-        let Some(json) = for_config_map(json) else {
+    async fn write_config_map(&self, list: &RecallList) -> Result<(), String> {
+        let Some(json) = for_config_map(list) else {
             return Ok(());
         };
         let (parameters, patch) = (
@@ -151,14 +152,17 @@ fn request(objects: &[Arc<Recall>]) -> SetRecallsRequest {
         let mut recall = extended::Recall::default();
         (recall.reason, recall.images) = (object.spec.reason.clone(), object.spec.images.clone());
         request.put.push(recall);
+        for index in object.status.iter().flat_map(|status| &status.indexes) {
+            let known = request.platforms.entry(index.digest.clone()).or_default();
+            known.digests.clone_from(&index.platforms);
+        }
     }
     request
 }
 
 /// Returns the list, without its reasons if it is too large with them. `None` if the cache nodes have no list yet.
-fn for_config_map(json: String) -> Option<String> {
-    let list: RecallList = serde_json::from_str(&json).ok()?;
-    let version = list.version.clone()?;
+fn for_config_map(list: &RecallList) -> Option<String> {
+    let (version, json) = (list.version.clone()?, json!(list).to_string());
     if json.len() <= CONFIG_MAP_BYTES_MAX {
         return Some(json);
     }
@@ -172,7 +176,11 @@ fn was_applied(object: &Recall) -> bool {
 }
 
 /// Returns the patch of the status, if the status differs.
-fn new_status(object: &Recall, problem: Option<&(&'static str, String)>) -> Option<serde_json::Value> {
+fn new_status(
+    object: &Recall,
+    recorded: Option<&Recorded>,
+    problem: Option<&(&'static str, String)>,
+) -> Option<serde_json::Value> {
     let (reason, message) = problem.cloned().unwrap_or(("Applied", String::new()));
     let finding = Finding {
         kind: CONDITION_APPLIED,
@@ -180,14 +188,26 @@ fn new_status(object: &Recall, problem: Option<&(&'static str, String)>) -> Opti
         reason,
         message,
     };
-    let before = object.status.clone().unwrap_or_default().conditions;
-    let after = [condition(
-        finding,
-        &before,
-        object.metadata.generation,
-        Timestamp::now(),
-    )];
-    (before != after).then(|| json!({"status": {"conditions": after}}))
+    let before = object.status.clone().unwrap_or_default();
+    let index = |image: &String| {
+        let digest = image.rsplit('@').next()?.to_owned();
+        let platforms = recorded?.platforms.get(&digest.parse().ok()?)?;
+        let platforms = platforms.iter().map(ToString::to_string).collect();
+        Some(RecalledIndex { digest, platforms })
+    };
+    let after = RecallStatus {
+        conditions: vec![condition(
+            finding,
+            &before.conditions,
+            object.metadata.generation,
+            Timestamp::now(),
+        )],
+        indexes: match recorded {
+            Some(_) => object.spec.images.iter().filter_map(index).collect(),
+            None => before.indexes.clone(),
+        },
+    };
+    (before != after).then(|| json!({"status": after}))
 }
 
 #[cfg(test)]
@@ -209,12 +229,12 @@ mod tests {
             Some(Version::new("a".to_owned(), 1, 1)),
             (0..DIGESTS_MAX).map(recall).collect(),
         );
-        let json = for_config_map(json!(list).to_string()).unwrap();
+        let json = for_config_map(&list).unwrap();
         assert!(json.len() <= CONFIG_MAP_BYTES_MAX, "{}", json.len());
         assert_eq!(
             serde_json::from_str::<RecallList>(&json).unwrap().digests().len(),
             DIGESTS_MAX
         );
-        assert_eq!(for_config_map(json!(RecallList::default()).to_string()), None);
+        assert_eq!(for_config_map(&RecallList::default()), None);
     }
 }

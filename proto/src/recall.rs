@@ -120,6 +120,16 @@ impl From<RecallList> for ByReason {
     }
 }
 
+/// The recalls after a change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Recorded {
+    pub list: RecallList,
+    /// The platforms of each recalled index.
+    pub platforms: BTreeMap<Digest, Vec<Digest>>,
+}
+
 /// What a proxy tells a cache node every few seconds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

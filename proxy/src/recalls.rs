@@ -71,8 +71,13 @@ impl Recalls {
 
     /// Keeps the list up to date, until dropped. `nodes` returns the cache nodes to try.
     pub(crate) async fn follow(&self, client: &NodeClient, nodes: impl Fn() -> Vec<NodeUrl>) -> Infallible {
+        let mut round = 0;
         loop {
-            for node in nodes() {
+            // The nodes take turns, because a node that is cut off from the others answers with an old list.
+            let mut nodes = nodes();
+            round = (round + 1) % nodes.len().max(1);
+            nodes.rotate_left(round);
+            for node in nodes {
                 // The second request confirms a new list at once, because `kuik recall` waits for that.
                 match self.sync(client, &node).await {
                     Some(true) => drop(self.sync(client, &node).await),

@@ -130,6 +130,10 @@ impl Admissions {
     }
 
     async fn decide(&self, namespace: &str, image: &ImageReference) -> Result<Admission, ReadError> {
+        // A pod that is not rewritten would get around the recall.
+        if view::recall_of_image(&self.parts.metadata.local(), image)?.is_some() {
+            return Ok(Admission::Admitted);
+        }
         let facts = Facts {
             access: self.known_access(namespace, &image.repository)?,
             is_cached: is_cached(&self.parts.metadata.local(), image)?,

@@ -40,7 +40,7 @@ impl Extended for ExtendedApi {
     async fn set_recalls(&self, request: Request<SetRecallsRequest>) -> Result<Response<Document>, Status> {
         let parts = self.parts(&request, &[Role::CacheNode, Role::Controller])?;
         Ok(document(
-            &*change::set(&parts.recalls, &parts.sources, request.into_inner()).await?,
+            &change::set(&parts.recalls, &parts.sources, request.into_inner()).await?,
         ))
     }
 

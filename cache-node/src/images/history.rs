@@ -7,7 +7,8 @@ use proto::report::{self, HeldBack, TagHistory, TagVersion};
 
 use super::versions::are_same;
 
-/// Returns the history of a tag. A frozen tag may have no record.
+/// Returns the history of a tag. A frozen tag may have no record. A recalled image does not count as cached, so that
+/// no rollback or freeze chooses it.
 ///
 /// # Errors
 /// [`ReadError`] if the state cannot be read.
@@ -19,25 +20,11 @@ pub(crate) fn read_history(
 ) -> Result<TagHistory, ReadError> {
     let links = Links::of(state, repository)?;
     let mut history = history(record, settings, |digest| {
-        Ok(links.may_serve(digest)? && completeness::is_complete_in(state, repository, digest)?)
+        let may_serve = links.may_serve(digest)? && view::recall_of(state, digest)?.is_none();
+        Ok(may_serve && completeness::is_complete_in(state, repository, digest)?)
     })?;
-    history.versions = join_same(state, without_recalled(state, history.versions)?)?;
+    history.versions = join_same(state, history.versions)?;
     Ok(history)
-}
-
-/// Leaves out the earlier versions that are recalled, so that no rollback returns to them.
-fn without_recalled(state: &impl Read, versions: Vec<TagVersion>) -> Result<Vec<TagVersion>, ReadError> {
-    let mut kept = Vec::new();
-    for version in versions {
-        let earlier = version.digest.parse().ok().filter(|_| !kept.is_empty());
-        if earlier
-            .map_or(Ok(None), |digest| view::recall_of(state, &digest))?
-            .is_none()
-        {
-            kept.push(version);
-        }
-    }
-    Ok(kept)
 }
 
 /// Merges adjacent entries that are the same version, meaning that clients get the same image from their digests. The

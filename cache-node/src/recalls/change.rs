@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use meta::{ExtendedCommand, FeatureLevel, ManifestReferences, RECALLS_AT_ONCE_MAX, Recall, view};
 use oci::{Digest, ImageReference};
 use proto::extended::SetRecallsRequest;
-use proto::recall::{DIGESTS_MAX, REASON_CHARS_MAX, RecallList};
+use proto::recall::{DIGESTS_MAX, REASON_CHARS_MAX, RecallList, Recorded};
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -24,13 +24,19 @@ const LOOKUPS_MAX: usize = 32;
 /// The request waits this long for the lookups, after the recalls themselves are in force.
 const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Commits what differs from the state, and returns the new list. The controller repeats its request, which usually
-/// changes nothing.
-pub(crate) async fn set(
-    recalls: &Recalls,
-    sources: &Sources,
-    request: SetRecallsRequest,
-) -> Result<Arc<RecallList>, Status> {
+/// Changes the recalls, and returns them.
+pub(crate) async fn set(recalls: &Recalls, sources: &Sources, request: SetRecallsRequest) -> Result<Recorded, Status> {
+    commit_changes(recalls, sources, request).await?;
+    let mut recorded = Recorded::default();
+    recorded.list.clone_from(&*catch_up(recalls).await?);
+    let all = view::recalls(&recalls.metadata.local()).map_err(internal)?.into_iter();
+    let indexes = all.filter(|recall| !recall.children.is_empty());
+    recorded.platforms = indexes.map(|recall| (recall.digest, recall.children)).collect();
+    Ok(recorded)
+}
+
+/// Commits what differs from the state. The controller repeats its request, which usually changes nothing.
+async fn commit_changes(recalls: &Recalls, sources: &Sources, request: SetRecallsRequest) -> Result<(), Status> {
     let wanted = parse(&request)?;
     let before = catch_up(recalls).await?;
     let recorded = view::recalls(&recalls.metadata.local()).map_err(internal)?;
@@ -46,13 +52,14 @@ pub(crate) async fn set(
     let is_changed = |recall: &Recall| {
         recorded
             .get(&recall.digest)
-            .is_none_or(|old| old.reason != recall.reason)
+            .is_none_or(|old| old.reason != recall.reason || old.children.len() < recall.children.len())
     };
     let put: Vec<Recall> = wanted.into_values().filter(is_changed).collect();
-    let n_new = put
-        .iter()
-        .filter(|recall| !recorded.contains_key(&recall.digest))
-        .count();
+    let mut n_new = 0;
+    for recall in put.iter().filter(|recall| !recorded.contains_key(&recall.digest)) {
+        let cached = view::descendants(&recalls.metadata.local(), &recall.digest).map_err(internal)?;
+        n_new += 1 + cached.len().max(recall.children.len());
+    }
 
     let has_level = view::feature_level(&recalls.metadata.local()).map_err(internal)? >= FeatureLevel::RECALLS;
     if has_level && before.version.is_none() && request.replace && put.is_empty() {
@@ -64,7 +71,7 @@ pub(crate) async fn set(
         part.iter().for_each(|digest| tracing::info!(%digest, "recall lifted"));
     }
     if put.is_empty() {
-        return catch_up(recalls).await;
+        return Ok(());
     }
     if n_new > 0 && catch_up(recalls).await?.digests().len() + n_new > DIGESTS_MAX {
         return Err(Status::failed_precondition(format!(
@@ -78,8 +85,7 @@ pub(crate) async fn set(
     for Recall { digest, reason, .. } in &put {
         tracing::info!(%digest, reason, "image recalled");
     }
-    commit(recalls, &with_platforms(recalls, sources, put).await).await?;
-    catch_up(recalls).await
+    commit(recalls, &with_platforms(recalls, sources, put).await).await
 }
 
 fn parse(request: &SetRecallsRequest) -> Result<BTreeMap<Digest, Recall>, Status> {
@@ -103,6 +109,14 @@ fn parse(request: &SetRecallsRequest) -> Result<BTreeMap<Digest, Recall>, Status
                 .ok()
                 .filter(|named| named.digest.is_some());
             recall.repository = named.map(|named| named.repository.to_string());
+            let platforms = request
+                .platforms
+                .get(digest.as_str())
+                .into_iter()
+                .flat_map(|known| &known.digests);
+            recall.children = BTreeSet::from_iter(platforms.filter_map(|text| text.parse().ok()))
+                .into_iter()
+                .collect();
             recalls.entry(digest).or_insert(recall);
         }
     }
@@ -130,7 +144,7 @@ async fn end_rollback_window(recalls: &Recalls) -> Result<(), Status> {
 /// Returns the recalls of uncached indexes, with the platforms that their registries list.
 async fn with_platforms(recalls: &Recalls, sources: &Sources, mut put: Vec<Recall>) -> Vec<Recall> {
     let is_uncached = |digest: &Digest| matches!(view::manifest(&recalls.metadata.local(), digest), Ok(None));
-    put.retain(|recall| recall.repository.is_some() && is_uncached(&recall.digest));
+    put.retain(|recall| recall.repository.is_some() && recall.children.is_empty() && is_uncached(&recall.digest));
     put.truncate(LOOKUPS_MAX);
     let look_up = |mut recall: Recall| async move {
         let repository = recall.repository.as_ref()?.parse().ok()?;

@@ -7,6 +7,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use meta::{FeatureLevel, Read, ReadError, Recall, view};
 use oci::{Digest, ImageReference};
 use proto::recall::{IMAGES_MAX, Inspection, Subject};
+use proto::report::TagHistory;
 use tonic::Status;
 
 use super::Recalls;
@@ -73,6 +74,14 @@ async fn resolve(
         view::pulled_digest(&recalls.metadata.local(), &image)?,
         image.manifest(),
     );
+    if let Some(now) = &cached
+        && let Some(earlier) = recalled_before(&recalls.metadata.local(), &image, now)?
+    {
+        return Ok(Err(format!(
+            "the tag has moved from {earlier}, which is recalled, to {now}, which may be the repaired image: name the digest \
+             that you mean"
+        )));
+    }
     let (None, Some(tag)) = (&cached, manifest.tag()) else {
         return Ok(cached
             .map(|digest| (digest, false))
@@ -85,6 +94,30 @@ async fn resolve(
         let error = one_line(&error);
         format!("the tag is not cached, and its registry gives no digest for it ({error}): name its digest instead")
     }))
+}
+
+/// Returns a recalled image that a tag had before its image of `now`, unless that image is recalled too. A command that is
+/// repeated after a rollback must not recall the good image.
+fn recalled_before(state: &impl Read, image: &ImageReference, now: &Digest) -> Result<Option<Digest>, ReadError> {
+    if image.digest.is_some() || view::recall(state, now)?.is_some() {
+        return Ok(None);
+    }
+    let versions = history_of(state, image)?
+        .into_iter()
+        .flat_map(|history| history.versions);
+    let is_recalled = |digest: &Digest| matches!(view::recall(state, digest), Ok(Some(_)));
+    Ok(versions
+        .filter_map(|version| version.digest.parse().ok())
+        .find(is_recalled))
+}
+
+fn history_of(state: &impl Read, image: &ImageReference) -> Result<Option<TagHistory>, ReadError> {
+    let history = image.tag.as_ref().map(|tag| {
+        let record = view::tag_by_name(state, &image.repository, tag)?;
+        let settings = view::tag_settings(state, &image.repository, tag)?;
+        read_history(state, &image.repository, record.as_ref(), &settings)
+    });
+    history.transpose()
 }
 
 fn describe(state: &impl Read, digest: Digest, subject: &mut Subject) -> Result<(), ReadError> {
@@ -131,11 +164,6 @@ fn add_image(
         subject.earlier_version_of.push(image.canonical());
         return Ok(());
     }
-    let history = image.tag.as_ref().map(|tag| {
-        let record = view::tag_by_name(state, &image.repository, tag)?;
-        let settings = view::tag_settings(state, &image.repository, tag)?;
-        read_history(state, &image.repository, record.as_ref(), &settings)
-    });
-    subject.images.insert(image.canonical(), history.transpose()?);
+    subject.images.insert(image.canonical(), history_of(state, &image)?);
     Ok(())
 }

@@ -54,4 +54,16 @@ pub(crate) struct RecallStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub(crate) conditions: Vec<Condition>,
+    /// The platforms of the recalled indexes. They are kept here, because a new cache may find an index in no registry.
+    #[serde(default)]
+    pub(crate) indexes: Vec<RecalledIndex>,
+}
+
+/// The digests of an index and of the manifests that it lists.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RecalledIndex {
+    /// The digest of the index.
+    pub(crate) digest: String,
+    /// The digests of its platforms.
+    pub(crate) platforms: Vec<String>,
 }

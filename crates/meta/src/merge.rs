@@ -167,10 +167,10 @@ pub fn carry_recalls(backup: &impl Read, present: &impl Read) -> Result<Vec<Muta
         key,
         value,
     };
-    let dropped = view::recalls(backup)?.into_iter();
-    let mut records: BTreeMap<_, _> = dropped.map(|recall| (Recall::key(&recall.digest), None)).collect();
+    let dropped = view::recalls(backup)?;
+    let mut records = BTreeMap::from_iter(dropped.iter().flat_map(Recall::entries).map(|(key, _)| (key, None)));
     for recall in [view::recalls(present)?, missing_recalls(backup, present)?].concat() {
-        records.insert(Recall::key(&recall.digest), Some(recall.to_value()));
+        records.extend(recall.entries().map(|(key, value)| (key, Some(value))));
     }
     if let Some(n_changes) = view::recall_changes(present)?.max(view::recall_changes(backup)?) {
         records.insert(RecallChanges::KEY.to_vec(), Some(RecallChanges(n_changes).to_value()));

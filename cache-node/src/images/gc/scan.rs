@@ -88,7 +88,9 @@ impl<'a, R: Read> Reader<'a, R> {
         tag: Option<&TagRecord>,
     ) -> Result<(), ReadError> {
         let offer = self.offers.get(&name);
-        let digest = tag.and_then(TagRecord::image_to_serve).or(name.digest.as_ref());
+        // A tag whose registry has repaired it may need room for its new image.
+        let newest = tag.and_then(|tag| tag.candidate.as_ref().or(tag.serving.as_ref()));
+        let digest = newest.or(name.digest.as_ref());
         let is_recalled = digest
             .map_or(Ok(None), |digest| view::recall(self.state, digest))?
             .is_some();

@@ -92,6 +92,25 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              indexes:
+                default: []
+                description: The platforms of the recalled indexes. They are kept here, because a new cache may find an index in no registry.
+                items:
+                  description: The digests of an index and of the manifests that it lists.
+                  properties:
+                    digest:
+                      description: The digest of the index.
+                      type: string
+                    platforms:
+                      description: The digests of its platforms.
+                      items:
+                        type: string
+                      type: array
+                  required:
+                  - digest
+                  - platforms
+                  type: object
+                type: array
             type: object
         required:
         - spec

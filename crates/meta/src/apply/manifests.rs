@@ -39,6 +39,9 @@ pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Re
         )?;
     }
     usage::keep_by_digest(tx, (repository, &command.repository), digest)?;
+    if is_new && view::recall(tx, digest)?.is_some() {
+        recalls::keep_evidence(tx, digest)?;
+    }
     Ok(Outcome::ManifestStored { repository })
 }
 

@@ -37,7 +37,9 @@ pub(super) fn put<R: Read>(tx: &mut Transaction<R>, recalls: Vec<Recall>) -> Res
 pub(super) fn lift<R: Read>(tx: &mut Transaction<R>, digests: &[Digest]) -> Result<Outcome, Refusal> {
     check_number(digests.len())?;
     for digest in digests {
-        tx.delete(Recall::FAMILY, Recall::key(digest));
+        for (key, _) in view::recall(tx, digest)?.iter().flat_map(Recall::entries) {
+            tx.delete(Recall::FAMILY, key);
+        }
     }
     count_change(tx)
 }
@@ -55,13 +57,15 @@ fn put_with_children<R: Read>(tx: &mut Transaction<R>, mut recall: Recall) -> Re
     let mut children: BTreeSet<Digest> = view::descendants(tx, &recall.digest)?;
     children.extend(recall.children);
     recall.children = children.into_iter().collect();
-    tx.put(&Recall::key(&recall.digest), &recall);
+    recall
+        .entries()
+        .for_each(|(key, value)| tx.put_bytes(Recall::FAMILY, key, value));
     Ok(())
 }
 
 /// Makes the digest an image of its own, so that it stays when its tag moves on. Nobody should push it again, so it
 /// does not count as an only copy.
-fn keep_evidence<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), Refusal> {
+pub(super) fn keep_evidence<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), Refusal> {
     let keepers = view::keepers(tx, digest, None)?;
     if let Some(keeper) = keepers.first() {
         let reference = ManifestReference::Digest(digest.clone());

@@ -1,7 +1,7 @@
 //! The recalls: digests that the cache supplies to nobody (ADR 55).
 //!
-//! They share [`Family::Wanted`] with a record whose key is empty. Keys: `recall/` and the digest, and `recalls` for the
-//! number of changes.
+//! They share [`Family::Wanted`] with a record whose key is empty. Keys: `recall/` and the digest; `recalled/` and the
+//! digests of a child and of its recalled index; and `recalls` for the number of changes.
 
 use minicbor::{Decode, Encode};
 use oci::Digest;
@@ -56,6 +56,24 @@ impl Recall {
 
     pub(crate) fn key(digest: &Digest) -> Vec<u8> {
         [Self::PREFIX, digest.as_str().as_bytes()].concat()
+    }
+
+    /// Returns the prefix of the records that lead from a child to the recalls of its indexes. Each has the key of a recall
+    /// as its value.
+    pub(crate) fn child_prefix(child: &Digest) -> Vec<u8> {
+        format!("recalled/{child}/").into_bytes()
+    }
+
+    /// Returns the keys and the values of all records of this recall.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+        let key = || Self::key(&self.digest);
+        let of_child = move |child| {
+            (
+                [Self::child_prefix(child), self.digest.to_string().into()].concat(),
+                key(),
+            )
+        };
+        self.children.iter().map(of_child).chain([(key(), self.to_value())])
     }
 }
 

@@ -36,8 +36,8 @@ pub fn recall_changes(state: &impl Read) -> Result<Option<u64>, ReadError> {
     Ok(record::get::<RecallChanges>(state, RecallChanges::KEY)?.map(|changes| changes.0))
 }
 
-/// Returns a recall that makes pulls of a manifest fail, on at least one platform. It is the recall of the manifest itself,
-/// of one of its platforms, or of a stored index that lists either.
+/// Returns a recall that makes pulls of a manifest fail, on at least one of its stored platforms. A platform that is not
+/// stored does not count, because no client may use it.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -45,11 +45,12 @@ pub fn recall_of(state: &impl Read, digest: &Digest) -> Result<Option<Recall>, R
     if !has_recalls(state)? {
         return Ok(None);
     }
-    if let Some(own) = recall(state, digest)? {
-        return Ok(Some(own));
-    }
-    for other in related(state, digest)? {
-        if let Some(recall) = recall(state, &other)? {
+    for one in [digest.clone()].into_iter().chain(descendants(state, digest)?) {
+        let of_index = state.scan(Recall::FAMILY, &Recall::child_prefix(&one), None, 1)?.pop();
+        let of_index = of_index.map_or(Ok(None), |(_, key)| record::get(state, &key))?;
+        if let Some(recall) = recall(state, &one)?.or(of_index)
+            && (one == *digest || view::manifest(state, &one)?.is_some())
+        {
             return Ok(Some(recall));
         }
     }

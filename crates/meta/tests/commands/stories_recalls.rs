@@ -68,3 +68,36 @@ fn restore_adds_later_recalls_but_no_lifted_ones() {
     assert_eq!(merge::missing_recalls(&recalled, &before).unwrap().len(), 1);
     assert_eq!(merge::missing_recalls(&recalled, &replica.state).unwrap(), []);
 }
+
+#[test]
+fn recall_of_an_uncached_index_covers_a_tag_of_its_platform_until_it_is_lifted() {
+    let (mut replica, platform) = (collecting(), image(&[0]));
+    let mut recall = Recall::new(index(&[&platform.digest]).digest, "malware".to_owned());
+    recall.children = vec![platform.digest.clone()];
+    replica.serve(0, &platform, None);
+    replica.accept(ExtendedCommand::PutRecalls(vec![recall.clone()]).into());
+    assert!(view::recall_of_image(&replica.state, &by_tag(0)).unwrap().is_some());
+    replica.accept(lift(&recall.digest));
+    assert_eq!(view::recall_of_image(&replica.state, &by_tag(0)).unwrap(), None);
+}
+
+#[test]
+fn recall_of_a_platform_covers_an_index_only_if_the_platform_is_stored() {
+    let (mut replica, platform) = (collecting(), image(&[0]));
+    let index = index(&[&platform.digest]);
+    replica.accept(put(&repository(0), &index));
+    replica.accept(recall(&platform.digest));
+    assert_eq!(view::recall_of(&replica.state, &index.digest).unwrap(), None);
+    replica.accept(put(&repository(0), &platform));
+    assert!(view::recall_of(&replica.state, &index.digest).unwrap().is_some());
+}
+
+#[test]
+fn image_that_is_cached_after_its_recall_is_kept_too() {
+    let (mut replica, bad) = (collecting(), image(&[0]));
+    replica.accept(recall(&bad.digest));
+    replica.serve(0, &bad, Some(0));
+    replica.serve(0, &image(&[1]), Some(0));
+    replica.collect(Vec::new());
+    assert!(replica.manifests().contains(&bad.digest));
+}

@@ -266,8 +266,8 @@ fn crds_are_kept_after_an_uninstall_by_default() {
             .map(|object| object["metadata"]["annotations"]["helm.sh/resource-policy"].clone())
             .collect::<Vec<_>>()
     };
-    assert_eq!(policy(chart.clone()), ["keep"; 3]);
-    assert_eq!(policy(chart.clone().set("crds.keep=false")), vec![Value::Null; 3]);
+    assert_eq!(policy(chart.clone()), ["keep"; 4]);
+    assert_eq!(policy(chart.clone().set("crds.keep=false")), vec![Value::Null; 4]);
     assert!(policy(chart.clone().set("crds.install=false")).is_empty());
     let rules = |version: &str| {
         chart
