@@ -71,8 +71,7 @@ impl Pulls {
 
     /// Returns what the list may lack, one sentence each.
     pub fn gaps(&self) -> Vec<String> {
-        let since = (self.since_ms > 0)
-            .then(|| format!("the history of pulls is complete for the last {}", since(self.since_ms)));
+        let since = (self.since_ms > 0).then(|| format!("the history of pulls reaches back {}", since(self.since_ms)));
         let unreachable = (!self.unreachable.is_empty()).then(|| {
             format!(
                 "it lacks the pulls of the cache nodes that did not answer: {}",

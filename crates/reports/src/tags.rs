@@ -224,7 +224,7 @@ impl History {
         match version {
             Some(version) if version.cached => Ok(&version.digest),
             Some(TagVersion { digest, .. }) => Err(ReportError::new(format!(
-                "{} of {image} is not completely cached: wait if it has just been pulled, or run kuik warm {image}@{digest}, then kuik freeze {image}@{digest}",
+                "{} of {image} is not completely cached, or is recalled: wait if it has just been pulled, or run kuik warm {image}@{digest}, then kuik freeze {image}@{digest}",
                 short_digest(digest)
             ))),
             None => Err(ReportError::new(format!(

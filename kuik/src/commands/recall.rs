@@ -21,7 +21,7 @@ use reports::text::count;
 use tokio::time::{Instant, sleep};
 
 use self::damage::Damage;
-use self::report::{List, Report};
+use self::report::{Action, Report};
 use crate::args::{Output, QueryArguments};
 use crate::output::console::{self, Console};
 use crate::target::extended::Extended;
@@ -49,7 +49,7 @@ pub(crate) struct RecallArguments {
     /// End the recall of the images
     #[arg(long, conflicts_with = "reason")]
     lift: bool,
-    /// List the recalls
+    /// List the recalls, and show who still has their images
     #[arg(long, conflicts_with_all = ["images", "file", "reason", "lift", "dry_run"])]
     list: bool,
     /// Only show who has the images
@@ -82,16 +82,19 @@ pub(crate) async fn run(arguments: RecallArguments) -> Result<Ended, Failure> {
         running,
     };
     let inspection = target.cache.inspect(&names).await?;
-    if arguments.list {
-        let gaps = reach::confirm(&target, &inspection).await;
-        return query::print(&List::new(inspection, gaps), output);
-    }
     let damage = Damage::find(&target, &inspection.subjects).await;
-    let mut report = Report::new(inspection, damage, arguments.lift);
+    let action = match (arguments.list, arguments.lift) {
+        (true, _) => Action::List,
+        (_, true) => Action::Lift,
+        _ => Action::Recall,
+    };
+    let mut report = Report::new(inspection.clone(), damage, action);
     if output != Output::Json {
         query::print_text(&report.preview(), output)?;
     }
-    if !arguments.dry_run && report.subjects.iter().any(|subject| subject.digest.is_some()) {
+    if arguments.list {
+        report.not_in_force = Some(reach::confirm(&target, &inspection).await);
+    } else if !arguments.dry_run && report.subjects.iter().any(|subject| subject.digest.is_some()) {
         change(&target, &arguments, &mut report).await?;
     }
     let done = query::print(&report, output)?;
@@ -162,9 +165,7 @@ async fn recorded(target: &Target, names: &[String], is_lift: bool) -> Result<In
         match &target.kubectl {
             Some(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             Some(kubectl) => {
-                let silent = || {
-                    "no controller has reacted, or a GitOps tool has undone it: see kubectl get recalls, and kuik status".to_owned()
-                };
+                let silent = || "no controller has reacted, or a GitOps tool has undone it".to_owned();
                 let why = recall_objects::problem(kubectl).await.unwrap_or_else(silent);
                 return Err(Failure::failed(format!(
                     "the change is NOT in force yet, although the Recall objects have it: {why}"

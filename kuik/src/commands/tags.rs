@@ -9,7 +9,7 @@ use daemon::shutdown::Ended;
 use oci::{Digest, ImageReference, ManifestReference};
 use proto::report::TagHistory;
 use reports::cached_images::CachedImages;
-use reports::explain::{PlatformFilter, explain_replicas};
+use reports::explain::{PlatformFilter, explain};
 use reports::tags::{History, TaggedImage};
 use reports::{ReportError, proxy_name};
 
@@ -130,12 +130,12 @@ async fn cached_digest(cluster: &ClusterArguments, image: &TaggedImage, at: &str
     match look_up(cluster, &by_digest).await? {
         (_, true) => Ok(at.to_owned()),
         (_, false) => Err(ReportError::new(format!(
-            "{by_digest} is not cached: run kuik warm with that name first"
+            "{by_digest} is not cached: run kuik warm with that name first, unless it is recalled"
         ))),
     }
 }
 
-/// Returns the history of an image, and whether the image is cached.
+/// Returns the history of an image, and whether the cache serves the image.
 async fn look_up(
     cluster: &ClusterArguments,
     image: &ImageReference,
@@ -146,8 +146,8 @@ async fn look_up(
         return Ok((object.history(), object.is_current()));
     }
     let running = RunningCluster::find(cluster).await?;
-    let explained = explain_replicas(&running, image, &PlatformFilter::Pulled).await?;
-    Ok((explained.history, explained.cached))
+    let explained = explain(&running, None, image.clone(), &PlatformFilter::Pulled).await?;
+    Ok((explained.history, explained.cached && explained.recall.is_none()))
 }
 
 fn digest_or_start(text: &str) -> Result<String, &'static str> {

@@ -78,12 +78,14 @@ pub(crate) async fn lift(kubectl: &Kubectl, digests: &BTreeSet<Digest>) -> Resul
     Ok(names)
 }
 
-/// Returns why the controllers have not applied a Recall, if they say so.
+/// Returns why a Recall is not applied, if there is such a Recall.
 pub(crate) async fn problem(kubectl: &Kubectl) -> Option<String> {
     list(kubectl).await.ok()?.iter().find_map(|object| {
         let applied = &object.status["conditions"][0];
-        let message = applied["message"].as_str().filter(|_| applied["status"] == "False")?;
-        Some(format!("Recall {}: {message}", object.name()))
+        let why = applied["message"]
+            .as_str()
+            .unwrap_or("no controller has seen it; see kuik status");
+        (applied["status"] != "True").then(|| format!("Recall {}: {why}", object.name()))
     })
 }
 

@@ -4,7 +4,7 @@ use oci::{Digest, ImageReference, Repository};
 use proto::report::Image;
 
 use super::PlatformFilter;
-use super::{Explanation, explain_replicas};
+use super::{Explanation, explain_known};
 use crate::cached_images::CachedImages;
 use crate::cluster::Cluster;
 use crate::error::ReportError;
@@ -43,7 +43,7 @@ pub async fn explain(
         tag: None,
         digest: Some(digest.clone()),
     };
-    let mut explained = explain_replicas(cluster, &image, platform).await?;
+    let mut explained = explain_known(cluster, None, &image, platform).await?;
     explained.image = digest.to_string();
     if !explained.is_known() {
         "the cache does not know an image with this digest; the digest of a layer and the image ID that docker shows name \

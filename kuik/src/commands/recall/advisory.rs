@@ -28,8 +28,9 @@ pub(super) fn read(arguments: &[String], files: &[PathBuf]) -> Result<Vec<String
     let mut names = arguments.to_vec();
     for file in files {
         let (name, bytes) = read_file(file)?;
-        let listed = parse_file(&bytes)
-            .map_err(|mistake| format!("{name} has no digest, and is no list of images: {mistake}"))?;
+        let listed = parse_file(&bytes).map_err(|mistake| {
+            format!("{name} is no list of images: {mistake}. To take only its digests, pass it through grep sha256:")
+        })?;
         if listed.is_empty() {
             return Err(format!("{name} names no image"));
         }
@@ -50,12 +51,13 @@ pub(super) fn without_proxy(names: Vec<String>, proxy: &[SocketAddr]) -> Vec<Str
 }
 
 /// A file is a list of images, or else any text. Only the digests of a text count, because its words cannot be told from
-/// names, and it may also name the repaired tags.
+/// names, and it may also name the repaired tags. A file with a tag on a line of its own is a list, so that a mistake in
+/// another line cannot drop that tag.
 fn parse_file(bytes: &[u8]) -> Result<Vec<String>, Mistake> {
-    let text = decode(bytes)?;
+    // Images are ASCII in any encoding of the text around them.
+    let text = decode(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), String::from);
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || "@:/._-".contains(letter);
-    let mut names = Vec::new();
-    let mut listed = Ok(Vec::new());
+    let (mut names, mut tags, mut mistakes, mut is_text) = (Vec::new(), Vec::new(), Vec::new(), false);
     for (line, content) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         if content.trim_start().starts_with('#') {
             continue;
@@ -64,26 +66,29 @@ fn parse_file(bytes: &[u8]) -> Result<Vec<String>, Mistake> {
             .split(|letter| !is_part(letter))
             .map(|word| word.trim_matches(['.', ':', '_']));
         let exact: Vec<String> = words.filter_map(with_digest).collect();
-        if exact.is_empty()
-            && let Ok(tags) = &mut listed
-        {
+        if exact.is_empty() {
             match tags_of(content) {
                 Ok(more) => tags.extend(more),
-                Err(reason) => listed = Err(Mistake { line, reason }),
+                Err(reason) => mistakes.push(Mistake { line, reason }),
             }
+        } else {
+            is_text |= !content
+                .split('#')
+                .next()
+                .unwrap_or_default()
+                .trim()
+                .chars()
+                .all(is_part);
         }
         names.extend(exact);
     }
-    match listed {
-        Ok(tags) => Ok([names, tags].concat()),
-        Err(mistake) if names.is_empty() => Err(mistake),
-        Err(Mistake { line, .. }) => {
-            eprintln!(
-                "note: line {line} is no image, so the file counts as a text, of which only the digests are read"
-            );
-            Ok(names)
-        }
+    if !mistakes.is_empty() && (names.is_empty() || !tags.is_empty()) {
+        return Err(mistakes.remove(0));
     }
+    if is_text || !mistakes.is_empty() {
+        eprintln!("note: only the digests of a text are read; name its tags yourself, if they are affected too");
+    }
+    Ok([names, tags].concat())
 }
 
 /// Parses a line of a list that has no `sha256:`.
@@ -157,6 +162,10 @@ mod tests {
     #[test]
     fn text_without_digests_and_names_without_tags_are_refused() {
         assert_eq!(parse_file(b"a.test/app:1\nPlease stop using it\n").unwrap_err().line, 2);
+        let with_typo = format!("{}\na.test/app:1\na.test/B:1\n", Digest::sha256(b"1"));
+        assert_eq!(parse_file(with_typo.as_bytes()).unwrap_err().line, 3);
+        let in_latin_1 = [b"Caf\xe9: ", Digest::sha256(b"1").as_str().as_bytes()].concat();
+        assert_eq!(parse_file(&in_latin_1).unwrap().len(), 1);
         assert!(
             parse_file(b"a.test/app\n")
                 .unwrap_err()

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, Target};
 use crate::target::objects::Pod;
-use crate::target::proxies;
 use crate::target::query::RunningCluster;
+use crate::target::{proxies, recall_objects};
 
 /// A proxy that reaches a cache node confirms within this time, even if its first request fails.
 const TIMEOUT: Duration = SYNC_INTERVAL.saturating_mul(3);
@@ -52,13 +52,20 @@ pub(super) async fn confirm(target: &Target, inspection: &Inspection) -> Vec<Str
     };
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let gaps = match target.running.ask(STATUS_PATH).await {
+        let mut gaps = match target.running.ask(STATUS_PATH).await {
             Ok(answers) => gaps(&answers, &proxies, version),
             Err(error) => vec![format!(
                 "any cache node or proxy, as far as is known: {}",
                 one_line(&error)
             )],
         };
+        if let Some(kubectl) = target.kubectl.as_ref().filter(|_| gaps.is_empty()) {
+            gaps.extend(
+                recall_objects::problem(kubectl)
+                    .await
+                    .map(|why| format!("new proxies, because of {why}")),
+            );
+        }
         if gaps.is_empty() || Instant::now() >= deadline {
             return gaps.into_iter().chain(unknown).collect();
         }
@@ -74,18 +81,17 @@ async fn expected_proxies(target: &Target) -> Result<Proxies, Failure> {
     let daemon_set = proxies::daemon_set(kubectl, &installation).await?;
     let selected = ["pods", "--selector", proxies::SELECTOR];
     let pods: Vec<Pod> = kubectl.list(Some(&daemon_set.metadata.namespace), &selected).await?;
-    let describe = |pod: &Pod| {
-        let node = pod.spec.node_name.clone()?;
-        Some((
-            node.clone(),
-            format!("the proxy on node {node} ({})", pod.spec.containers.first()?.image),
-        ))
-    };
-    Ok(pods
-        .iter()
-        .filter(|pod| daemon_set.owns(pod))
-        .filter_map(describe)
-        .collect())
+    let mut proxies = Proxies::new();
+    for pod in pods.iter().filter(|pod| daemon_set.owns(pod)) {
+        let (Some(node), Some(container)) = (&pod.spec.node_name, pod.spec.containers.first()) else {
+            continue;
+        };
+        // Two pods share the port during a rollout, and a confirmation does not say which of them has sent it.
+        if let Some(other) = proxies.insert(node.clone(), format!("the proxy on node {node} ({})", container.image)) {
+            proxies.insert(format!("{node}/other"), format!("{other}, or the pod that replaces it"));
+        }
+    }
+    Ok(proxies)
 }
 
 fn gaps(answers: &[Answer<RecallStatus>], proxies: &Proxies, version: &Version) -> Vec<String> {

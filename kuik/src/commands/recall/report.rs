@@ -27,12 +27,12 @@ pub(super) struct Report {
     /// The Recall objects that the command has created or changed.
     pub(super) objects: Vec<String>,
     /// The cache nodes and proxies that have not confirmed the change; `None` if nothing was to change.
-    not_in_force: Option<Vec<String>>,
+    pub(super) not_in_force: Option<Vec<String>>,
     /// The digests that the command recalls, or whose recalls it lifts.
     #[serde(skip)]
     n_digests: usize,
     #[serde(skip)]
-    is_lift: bool,
+    action: Action,
     #[serde(skip)]
     ends_rollback_window: bool,
 }
@@ -40,27 +40,27 @@ pub(super) struct Report {
 /// What the command shows before it asks.
 pub(super) struct Preview<'a>(&'a Report);
 
-/// The output of `--list`. The JSON output has the same fields, which must stay stable.
-#[derive(Debug, Serialize)]
-pub(super) struct List {
-    recalls: Vec<Subject>,
-    not_in_force: Vec<String>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Recall,
+    Lift,
+    List,
 }
 
 impl Report {
-    pub(super) fn new(inspection: Inspection, damage: Damage, is_lift: bool) -> Self {
+    pub(super) fn new(inspection: Inspection, damage: Damage, action: Action) -> Self {
         let changed = inspection
             .subjects
             .iter()
-            .filter(|subject| !is_lift || subject.reason.is_some());
+            .filter(|subject| action != Action::Lift || subject.reason.is_some());
         Self {
             n_digests: BTreeSet::from_iter(changed.filter_map(|subject| subject.digest.as_ref())).len(),
             subjects: inspection.subjects,
             damage,
             objects: Vec::new(),
             not_in_force: None,
-            is_lift,
-            ends_rollback_window: inspection.ends_rollback_window && !is_lift,
+            action,
+            ends_rollback_window: inspection.ends_rollback_window && action == Action::Recall,
         }
     }
 
@@ -74,6 +74,7 @@ impl Report {
         for (subject, after) in changed.zip(after.subjects) {
             (subject.reason, subject.recalled_at_ms, subject.images) =
                 (after.reason, after.recalled_at_ms, after.images);
+            subject.related = after.related;
         }
         self.not_in_force = Some(not_in_force);
     }
@@ -163,13 +164,15 @@ impl fmt::Display for Preview<'_> {
             }
             writeln!(f, "{}", subject.name)?;
             if !subject.name.ends_with(digest.as_str()) {
-                writeln!(f, "  digest {digest}")?;
+                writeln!(f, "  digest    {digest}")?;
             }
             let note = subject
                 .resolved_by_registry
                 .then(|| "the tag is not cached, so this is the digest at its registry now".to_owned());
             write_lines(f, "  note      ", &Vec::from_iter(note))?;
-            write_lines(f, "  recalled  ", &Vec::from_iter(subject.reason.clone()))?;
+            let recalled = subject.recalled_at_ms.zip(subject.reason.as_ref());
+            let recalled = recalled.map(|(at_ms, reason)| format!("{} ago: {reason}", since(at_ms)));
+            write_lines(f, "  recalled  ", &Vec::from_iter(recalled))?;
             for (label, lines) in [
                 ("  cached as ", cached),
                 ("  pods      ", pods),
@@ -203,18 +206,22 @@ impl fmt::Display for Report {
             return Ok(());
         };
         let images = count(self.n_digests as u64, "image");
-        match (self.is_lift, not_in_force.is_empty()) {
-            (false, true) => writeln!(f, "\nRecalled {images}. All cache nodes and proxies have confirmed it.")?,
-            (false, false) => writeln!(f, "\nRecalled {images}, but the recall is NOT in force on:")?,
-            (true, true) => writeln!(
-                f,
-                "\nThe recall of {images} is lifted. All cache nodes and proxies have confirmed it."
-            )?,
-            (true, false) => writeln!(f, "\nThe recall of {images} is lifted, but that is NOT confirmed by:")?,
+        let done = match self.action {
+            Action::List if self.n_digests == 0 && not_in_force.is_empty() => {
+                return writeln!(f, "no image is recalled");
+            }
+            Action::List => format!("The list has {images}"),
+            Action::Recall => format!("Recalled {images}"),
+            Action::Lift => format!("The recall of {images} is lifted"),
+        };
+        if not_in_force.is_empty() {
+            writeln!(f, "\n{done}. All cache nodes and proxies have confirmed it.")?;
+        } else {
+            writeln!(f, "\n{done}, but that is NOT in force on:")?;
         }
         write_lines(f, "  ", not_in_force)?;
         write_lines(f, "Recall object: ", &self.objects)?;
-        if self.is_lift {
+        if self.action != Action::Recall {
             return Ok(());
         }
         let tags = self.subjects.iter().flat_map(|subject| &subject.images);
@@ -226,11 +233,24 @@ impl fmt::Display for Report {
             f,
             "\nThe recall does not stop everything ({RUNBOOK} has the next steps):"
         )?;
-        self.limits().iter().try_for_each(|limit| writeln!(f, "  - {limit}"))
+        // A cached image has at least its configuration beside its own digest.
+        let n_unknown = self
+            .subjects
+            .iter()
+            .filter(|subject| subject.related.len() == 1)
+            .count() as u64;
+        let unknown = (n_unknown > 0).then(|| {
+            let images = count(n_unknown, "uncached image");
+            format!("kuik knows no platforms of {images}: if the advisory has digests of platforms, recall these too")
+        });
+        self.limits()
+            .iter()
+            .chain(&unknown)
+            .try_for_each(|limit| writeln!(f, "  - {limit}"))
     }
 }
 
-/// Says how a tag gets a working image. The history has no earlier version that is recalled.
+/// Says how a tag gets a working image. A recalled version does not count as cached.
 fn way_out(name: &str, history: TagHistory) -> Option<String> {
     let history = History::new(&TaggedImage::of(&name.parse().ok()?).ok()?, Some(history)).ok()?;
     let earlier = history.history.versions.iter().skip(1).find(|version| version.cached);
@@ -252,42 +272,6 @@ fn way_out(name: &str, history: TagHistory) -> Option<String> {
             "{name} has no earlier image in the cache. Its pulls fail until its registry has another image under the tag."
         ),
     })
-}
-
-impl List {
-    pub(super) fn new(inspection: Inspection, not_in_force: Vec<String>) -> Self {
-        let mut recalls = inspection.subjects;
-        recalls.sort_by_key(|subject| subject.recalled_at_ms);
-        Self { recalls, not_in_force }
-    }
-}
-
-impl fmt::Display for List {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.recalls.is_empty() {
-            return writeln!(f, "no image is recalled");
-        }
-        for subject in &self.recalls {
-            // The complete digest stands alone, so that it can be copied.
-            writeln!(f, "{}", subject.digest.as_ref().map_or("", Digest::as_str))?;
-            let when = format!(
-                "{} ago: {}",
-                since(subject.recalled_at_ms.unwrap_or(0)),
-                subject.reason.as_deref().unwrap_or_default()
-            );
-            write_lines(f, "  recalled  ", &[when])?;
-            write_lines(
-                f,
-                "  named as  ",
-                &Vec::from_iter(subject.name.split_once('@').map(|(name, _)| name.to_owned())),
-            )?;
-            write_lines(f, "  cached as ", &Vec::from_iter(subject.images.keys().cloned()))?;
-        }
-        if !self.not_in_force.is_empty() {
-            writeln!(f, "\nThe recalls are NOT in force on:")?;
-        }
-        write_lines(f, "  ", &self.not_in_force)
-    }
 }
 
 /// Writes each line after the label. Complete digests in names are shortened.

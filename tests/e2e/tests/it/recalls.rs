@@ -85,6 +85,7 @@ fn deleted_image_is_supplied_to_nobody_until_its_recall_is_lifted() {
     world.assert_pulls(&twin);
     expect(&world.cluster, "recall --list", (0, REASON));
     expect(&world.cluster, &format!("explain {}", name(&bad)), (0, REASON));
+    expect(&world.cluster, &format!("explain {}", bad.root()), (0, REASON));
     expect(&world.cluster, "images", (0, REASON));
     let only_copies = world.cluster.kuik(&["images", "--only", "only-copy"]).unwrap();
     assert_eq!(only_copies["images"], json!([]));
@@ -148,6 +149,15 @@ fn tag_is_rolled_back_or_repaired_and_the_evidence_stays_until_it_is_removed() {
     let (tag, evidence) = (name(&bad), format!("{HOST}/app@{}", bad.root()));
     assert_has(&recall(cluster, 0, &[&tag]), &format!("kuik rollback {tag}"));
     expect(cluster, &format!("rollback {tag}"), (0, ""));
+    world.assert_pulls(&good);
+    assert_has(
+        &recall(cluster, 3, &[&tag]),
+        &format!("moved from {}, which is recalled", bad.root()),
+    );
+    expect(cluster, &format!("history {tag}"), (0, &bad.root().as_str()[..19]));
+    for choice in [format!("{tag}@{}", bad.root()), format!("{tag} --at {}", bad.root())] {
+        expect(cluster, &format!("freeze {choice}"), (1, "recalled"));
+    }
     world.assert_pulls(&good);
     world.source.push(&repaired);
     expect(cluster, &format!("unfreeze {tag}"), (0, ""));
@@ -221,6 +231,15 @@ fn pulls_name_client_image_digest_and_origin_and_outlive_a_restart() {
         ["registry"]
     );
     assert_eq!(origins(&["account/ci"]).unwrap(), ["cache"]);
+    let of_page = format!(
+        "{}/api/v1/pulls?query=localhost:7439/{}",
+        world.cluster.page_url(),
+        name(&image)
+    );
+    assert_has(
+        &String::from_utf8(http::get_bytes(&of_page).unwrap()).unwrap(),
+        "account/ci",
+    );
     let is_reported = || Ok((origins(&[&name(&direct)])? == ["fallback"]).then_some(()));
     wait::until(RECOVERY_MAX, "the pull from the source", is_reported).unwrap();
     assert_has(&recall(&world.cluster, 0, &[&name(&image)]), "account/ci");
@@ -232,6 +251,23 @@ fn pulls_name_client_image_digest_and_origin_and_outlive_a_restart() {
     for part in [image.root().as_str(), &name(&image), "cache"] {
         assert_has(line.unwrap(), part);
     }
+}
+
+#[test]
+fn child_refuses_what_its_parent_serves_and_a_mirror_request_is_refused_too() {
+    let (shared, settings) = port(OPEN);
+    let parent = World::start(|cluster, _| cluster.nodes(1).settings(&settings));
+    let bad = cached(&parent, with_platforms("scanner", 1));
+    let child = Cluster::builder().nodes(1).upstream(HOST, &parent.source.url());
+    let child = child.settings(&format!(
+        "upstream.parent = {{ url = '{shared}', registries = ['{HOST}'] }}"
+    ));
+    let child = child.start().unwrap();
+    assert_has(&recall(&child, 0, &[bad.root().as_str()]), "knows no platforms");
+    assert_refuses(child.proxy_url(), "scanner/manifests/1");
+    let as_mirror = format!("{}/v2/scanner/manifests/1?ns={HOST}", child.proxy_url());
+    assert_eq!(http::get(&as_mirror).unwrap().status, 403);
+    parent.assert_pulls(&bad);
 }
 
 #[test]
@@ -248,7 +284,7 @@ fn command_names_a_proxy_and_a_cache_node_that_do_not_respond() {
         Ok(())
     };
     world.cluster.without(&[2], without_proxy).unwrap();
-    let is_in_force = || Ok((world.cluster.kuik(&["recall", "--list"])?["not_in_force"] == json!([])).then_some(()));
+    let is_in_force = || Ok((world.cluster.kuik_output(&["recall", "--list"])?.status.success()).then_some(()));
     wait::until(Duration::from_secs(60), "the recall to be in force", is_in_force).unwrap();
     world.listeners().iter().for_each(|base| assert_recalled(base, &bad));
 }

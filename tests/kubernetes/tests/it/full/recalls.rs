@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use kubernetes_e2e::manual::{block, fill_in};
 use kubernetes_e2e::pods::{image_of, is_ready, name_of};
-use kubernetes_e2e::{Cluster, Fixture, NAMESPACE, PROXY_NAMESPACE, Pod, Source, wait, wait_ready};
+use kubernetes_e2e::{Cluster, Fixture, NAMESPACE, PROXY_NAMESPACE, Pod, Source, pull_secret, wait, wait_ready};
 use serde_json::{Value, json};
 
 use crate::full::backup::lose_all_volumes;
@@ -64,10 +64,26 @@ fn recall_and_lift(fixture: &Fixture) -> Result<()> {
     );
     ensure!(report["pulls"][0]["client"] == format!("node/{}", nodes[0]), "{report}");
     ensure!(report["nodes"][&malware.digest] == json!([nodes[0]]), "{report}");
-    println!("{}", cluster.kubectl_kuik(&recall)?);
-    println!("{}", cluster.kubectl_kuik(&["pulls", "scanner"])?);
-    println!("{}", cluster.kubectl(&["get", "recalls,cachedimages"])?);
+    assert_private_pulls_are_hidden(fixture)?;
     cluster.start(&Pod::new("twin", &format!("{REPOSITORY}:twin")).on(&nodes[1]), RUNNING)?;
+
+    // New cache nodes find the index in no registry, and still know its platform.
+    lose_all_volumes(cluster)?;
+    wait_ready(cluster, READY)?;
+    let is_in_force = || {
+        Ok(cluster
+            .kubectl_kuik(&["recall", "--list"])
+            .ok()
+            .filter(|list| list.contains(REASON)))
+    };
+    wait::until(READY, "the recall at the new cache nodes", is_in_force)?;
+    let by_platform = format!("localhost:7439/{REPOSITORY}@{}", malware.platform);
+    ensure!(
+        fixture
+            .infra()
+            .pull(&nodes[1], &by_platform)
+            .is_err_and(|error| format!("{error:#}").contains(REASON))
+    );
 
     // From here on, a fallback or a direct pull would work.
     push(fixture, "1", INDEX, &malware.index)?;
@@ -186,6 +202,32 @@ fn assert_shared_port_refuses(fixture: &Fixture) -> Result<()> {
     )?;
     ensure!(body.contains(REASON), "{body}");
     Ok(())
+}
+
+/// The admin port needs no login, and the page reads it.
+fn assert_private_pulls_are_hidden(fixture: &Fixture) -> Result<()> {
+    let (cluster, image) = (
+        fixture.cluster(),
+        fixture.infra().publish(Source::Private, "confidential:1")?,
+    );
+    cluster.apply(&pull_secret("recalls", "default"))?;
+    let is_listed = || {
+        let pod = Pod::new("confidential", &image).pull_secret("recalls").always();
+        cluster.start(&pod, RUNNING)?;
+        cluster.delete(&pod)?;
+        Ok(cluster.kubectl_kuik(&["pulls"])?.contains("confidential").then_some(()))
+    };
+    wait::until(READY, "a pull of the private image", is_listed)?;
+    let mut reports = String::new();
+    for pod in pods_of(cluster, "registry")? {
+        let address = pod["status"]["podIP"].as_str().context("an address")?;
+        reports += &in_network(fixture, &format!("curl -fsS http://{address}:8080/pulls"))?;
+    }
+    ensure!(
+        reports.contains("scanner") && !reports.contains("confidential"),
+        "{reports}"
+    );
+    cluster.kubectl(&["delete", "secret", "recalls"]).map(drop)
 }
 
 fn pods_with(cluster: &Cluster, digest: &str) -> Result<BTreeSet<String>> {
