@@ -88,13 +88,21 @@ impl Admissions {
 
     /// Decides about each image. Returns the decisions in the order of `images`.
     ///
+    /// A recalled image is admitted `for_webhook`, because a pod that is not rewritten would get around the recall. The
+    /// controller gets no such answer, because it takes an admission as proof of access to the whole repository.
+    ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
-    pub(crate) async fn admit(&self, namespace: &str, images: &[ImageReference]) -> Result<Vec<Admission>, ReadError> {
+    pub(crate) async fn admit(
+        &self,
+        namespace: &str,
+        images: &[ImageReference],
+        for_webhook: bool,
+    ) -> Result<Vec<Admission>, ReadError> {
         let deadline = Instant::now() + ADMIT_TIMEOUT;
         let admissions: Vec<_> = images
             .iter()
-            .map(|image| self.admit_one(namespace, image, deadline))
+            .map(|image| self.admit_one(namespace, image, for_webhook, deadline))
             .collect();
         stream::iter(admissions).buffered(AT_ONCE).try_collect().await
     }
@@ -119,9 +127,14 @@ impl Admissions {
         &self,
         namespace: &str,
         image: &ImageReference,
+        for_webhook: bool,
         deadline: Instant,
     ) -> Result<Admission, ReadError> {
-        let admission = self.decide(namespace, image).await?;
+        let admission = if for_webhook && view::recall_of_image(&self.parts.metadata.local(), image)?.is_some() {
+            Admission::Admitted
+        } else {
+            self.decide(namespace, image).await?
+        };
         if admission != Admission::Admitted {
             return Ok(admission);
         }
@@ -130,10 +143,6 @@ impl Admissions {
     }
 
     async fn decide(&self, namespace: &str, image: &ImageReference) -> Result<Admission, ReadError> {
-        // A pod that is not rewritten would get around the recall.
-        if view::recall_of_image(&self.parts.metadata.local(), image)?.is_some() {
-            return Ok(Admission::Admitted);
-        }
         let facts = Facts {
             access: self.known_access(namespace, &image.repository)?,
             is_cached: is_cached(&self.parts.metadata.local(), image)?,

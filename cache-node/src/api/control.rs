@@ -157,9 +157,13 @@ impl pb::control_server::Control for ControlApi {
             }
             Err(status) => return Err(status),
         };
+        let for_webhook = check_role(&request, &[Role::Webhook]).is_ok();
         let request = request.into_inner();
         let references = parse_references(&request.references)?;
-        let admissions = parts.admissions.admit(&request.namespace, &references).await;
+        let admissions = parts
+            .admissions
+            .admit(&request.namespace, &references, for_webhook)
+            .await;
         let admissions = admissions.map_err(|error| Status::internal(one_line(&error)))?;
         let reason = |(image, admission): (&oci::ImageReference, _)| {
             parts

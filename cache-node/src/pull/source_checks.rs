@@ -371,5 +371,6 @@ fn too_slow(repository: &Repository) -> PullError {
 fn is_news(state: &impl Read, image: &ImageReference, reason: Option<OnlyCopyReason>) -> Result<bool, ReadError> {
     Ok(view::only_copy(state, image)?.map(|known| known.reason) != reason
         && view::is_image(state, image)?
+        && (reason.is_none() || view::recall_of_image(state, image)?.is_none())
         && view::feature_level(state)? >= FeatureLevel::TAG_RULES)
 }

@@ -55,11 +55,13 @@ async fn commit_changes(recalls: &Recalls, sources: &Sources, request: SetRecall
             .is_none_or(|old| old.reason != recall.reason || old.children.len() < recall.children.len())
     };
     let put: Vec<Recall> = wanted.into_values().filter(is_changed).collect();
-    let mut n_new = 0;
-    for recall in put.iter().filter(|recall| !recorded.contains_key(&recall.digest)) {
-        let cached = view::descendants(&recalls.metadata.local(), &recall.digest).map_err(internal)?;
-        n_new += 1 + cached.len().max(recall.children.len());
+    // Platforms that the request has were accepted before, so they must not keep a new cluster from getting its recalls.
+    let mut new = BTreeSet::new();
+    for Recall { digest, .. } in put.iter().filter(|recall| !recorded.contains_key(&recall.digest)) {
+        new.extend(view::descendants(&recalls.metadata.local(), digest).map_err(internal)?);
+        new.insert(digest.clone());
     }
+    let n_new = new.iter().filter(|digest| before.refusal(digest).is_none()).count();
 
     let has_level = view::feature_level(&recalls.metadata.local()).map_err(internal)? >= FeatureLevel::RECALLS;
     if has_level && before.version.is_none() && request.replace && put.is_empty() {

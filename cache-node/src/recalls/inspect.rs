@@ -16,7 +16,7 @@ use crate::images::history::read_history;
 use crate::request::Urgency;
 use crate::sources::Sources;
 
-/// Maximum number of concurrent requests for uncached tags.
+/// Maximum number of concurrent requests for tags.
 const AT_ONCE: usize = 16;
 /// How long a registry gets to resolve a tag.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,45 +70,37 @@ async fn resolve(
         (_, Ok(image)) => image,
         (_, Err(error)) => return Ok(Err(one_line(&error))),
     };
-    let (cached, manifest) = (
-        view::pulled_digest(&recalls.metadata.local(), &image)?,
-        image.manifest(),
-    );
-    if let Some(now) = &cached
-        && let Some(earlier) = recalled_before(&recalls.metadata.local(), &image, now)?
-    {
-        return Ok(Err(format!(
-            "the tag has moved from {earlier}, which is recalled, to {now}, which may be the repaired image: name the digest \
-             that you mean"
-        )));
-    }
-    let (None, Some(tag)) = (&cached, manifest.tag()) else {
+    let (state, manifest) = (|| recalls.metadata.local(), image.manifest());
+    let cached = view::pulled_digest(&state(), &image)?;
+    let is_recalled = |digest: &Digest| matches!(view::recall_of(&state(), digest), Ok(Some(_)));
+    let Some(tag) = manifest.tag().filter(|_| !cached.as_ref().is_some_and(is_recalled)) else {
         return Ok(cached
             .map(|digest| (digest, false))
             .ok_or_else(|| "it has no digest".to_owned()));
     };
+    let versions = history_of(&state(), &image)?
+        .into_iter()
+        .flat_map(|history| history.versions);
+    let recalled = versions
+        .filter_map(|version| version.digest.parse().ok())
+        .find(is_recalled);
     let head = sources
         .head_tag(&image.repository, tag, Urgency::Needed, SOURCE_TIMEOUT)
         .await;
-    Ok(head.map(|head| (head.digest, true)).map_err(|error| {
-        let error = one_line(&error);
-        format!("the tag is not cached, and its registry gives no digest for it ({error}): name its digest instead")
-    }))
-}
-
-/// Returns a recalled image that a tag had before its image of `now`, unless that image is recalled too. A command that is
-/// repeated after a rollback must not recall the good image.
-fn recalled_before(state: &impl Read, image: &ImageReference, now: &Digest) -> Result<Option<Digest>, ReadError> {
-    if image.digest.is_some() || view::recall(state, now)?.is_some() {
-        return Ok(None);
-    }
-    let versions = history_of(state, image)?
-        .into_iter()
-        .flat_map(|history| history.versions);
-    let is_recalled = |digest: &Digest| matches!(view::recall(state, digest), Ok(Some(_)));
-    Ok(versions
-        .filter_map(|version| version.digest.parse().ok())
-        .find(is_recalled))
+    // If a tag has two images, only the user knows which is the malicious one.
+    let moved = |how: String| Err(format!("the tag has moved {how}: name the digest that you mean"));
+    Ok(match (cached, recalled, head) {
+        (Some(now), Some(earlier), _) => moved(format!("from {earlier}, which is recalled, to {now}")),
+        (Some(cached), _, Ok(head)) if head.digest != cached => {
+            moved(format!("from {cached} in the cache to {} at its registry", head.digest))
+        }
+        (Some(cached), ..) => Ok((cached, false)),
+        (None, _, Ok(head)) => Ok((head.digest, true)),
+        (None, _, Err(error)) => Err(format!(
+            "the tag is not cached, and its registry gives no digest for it ({}): name its digest instead",
+            one_line(&error)
+        )),
+    })
 }
 
 fn history_of(state: &impl Read, image: &ImageReference) -> Result<Option<TagHistory>, ReadError> {

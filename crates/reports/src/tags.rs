@@ -184,7 +184,7 @@ impl History {
         let has_old_image = history.versions.iter().any(|version| version.cached);
         if history.frozen && history.cool_down.is_some() && has_old_image && self.current().is_err() {
             return Err(ReportError::new(format!(
-                "{image} would return to its old image, because the frozen image is not completely cached: run kuik warm \
+                "{image} would return to its old image, because the frozen image is recalled, or not completely cached: run kuik warm \
                  {image} first, or kuik freeze {image} --at DIGEST with a cached image from kuik history"
             )));
         }
@@ -224,7 +224,7 @@ impl History {
         match version {
             Some(version) if version.cached => Ok(&version.digest),
             Some(TagVersion { digest, .. }) => Err(ReportError::new(format!(
-                "{} of {image} is not completely cached, or is recalled: wait if it has just been pulled, or run kuik warm {image}@{digest}, then kuik freeze {image}@{digest}",
+                "{} of {image} is recalled, or not completely cached. Unless kuik recall --list has it, wait if it has just been pulled, or run kuik warm {image}@{digest}, then kuik freeze {image}@{digest}",
                 short_digest(digest)
             ))),
             None => Err(ReportError::new(format!(

@@ -292,6 +292,11 @@ impl Observer {
         if let Some(error) = recalls::error_of(state, reference)? {
             status.set_phase(ImagePhase::Failed);
             status.error = error;
+            status
+                .served
+                .iter_mut()
+                .take(1)
+                .for_each(|current| current.cached = false);
         }
         Ok((look, blobs, status))
     }

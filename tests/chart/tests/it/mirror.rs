@@ -60,7 +60,13 @@ fn only_the_container_without_a_certificate_runs_as_root_and_writes_to_the_node(
     };
     assert_eq!(
         mounts(proxy),
-        ["config true", "tls true", "run false", "content-store true"]
+        [
+            "config true",
+            "tls true",
+            "run false",
+            "recalls true",
+            "content-store true"
+        ]
     );
     assert_eq!(mounts(writer), ["run false", "runtime-0 false", "runtime-1 false"]);
     assert!(proxy["securityContext"]["runAsUser"].is_null());

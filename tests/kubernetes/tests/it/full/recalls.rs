@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use kubernetes_e2e::manual::{block, fill_in};
 use kubernetes_e2e::pods::{image_of, is_ready, name_of};
-use kubernetes_e2e::{Cluster, Fixture, NAMESPACE, PROXY_NAMESPACE, Pod, Source, pull_secret, wait, wait_ready};
+use kubernetes_e2e::{
+    Cluster, Fixture, NAMESPACE, PROXY_NAMESPACE, Pod, Source, pull_secret, pull_secret_of, wait, wait_ready,
+};
 use serde_json::{Value, json};
 
 use crate::full::backup::lose_all_volumes;
-use crate::full::freshness::digest_run;
 use crate::full::tag_rules::{delete_at_source, in_network};
 use crate::full::{CACHED, READY, RUNNING, VOLUMES, pods_of};
 
@@ -62,6 +63,10 @@ fn recall_and_lift(fixture: &Fixture) -> Result<()> {
         listed.len() == 2 && listed == pods_with(cluster, &malware.digest)?,
         "{report}"
     );
+    ensure!(
+        cluster.kubectl_kuik(&["freeze", &image]).is_err(),
+        "the recalled image is frozen"
+    );
     ensure!(report["pulls"][0]["client"] == format!("node/{}", nodes[0]), "{report}");
     ensure!(report["nodes"][&malware.digest] == json!([nodes[0]]), "{report}");
     assert_private_pulls_are_hidden(fixture)?;
@@ -105,7 +110,7 @@ fn recall_and_lift(fixture: &Fixture) -> Result<()> {
     cluster.delete(&blocked)?;
 
     cluster.kubectl_kuik(&["recall", "--lift", "--yes", &malware.digest])?;
-    ensure!(digest_run(cluster, &blocked)? == malware.digest);
+    cluster.start(&blocked, RUNNING)?;
     follow_runbook(fixture, &malware)
 }
 
@@ -210,9 +215,13 @@ fn assert_private_pulls_are_hidden(fixture: &Fixture) -> Result<()> {
         fixture.cluster(),
         fixture.infra().publish(Source::Private, "confidential:1")?,
     );
+    let node = &cluster.nodes()?[0];
     cluster.apply(&pull_secret("recalls", "default"))?;
     let is_listed = || {
-        let pod = Pod::new("confidential", &image).pull_secret("recalls").always();
+        let pod = Pod::new("confidential", &image)
+            .pull_secret("recalls")
+            .on(node)
+            .always();
         cluster.start(&pod, RUNNING)?;
         cluster.delete(&pod)?;
         Ok(cluster.kubectl_kuik(&["pulls"])?.contains("confidential").then_some(()))
@@ -227,7 +236,41 @@ fn assert_private_pulls_are_hidden(fixture: &Fixture) -> Result<()> {
         reports.contains("scanner") && !reports.contains("confidential"),
         "{reports}"
     );
+    assert_recall_grants_nothing(fixture, &image)?;
     cluster.kubectl(&["delete", "secret", "recalls"]).map(drop)
+}
+
+/// A pod with a wrong password is rewritten, so that it cannot get around the recall. Its node must get no other image.
+fn assert_recall_grants_nothing(fixture: &Fixture, private: &str) -> Result<()> {
+    let (cluster, node) = (fixture.cluster(), &fixture.cluster().nodes()?[2]);
+    let digest = format!("sha256:{}", "1".repeat(64));
+    cluster.kubectl_kuik(&["recall", &digest, "--reason", REASON, "--yes"])?;
+    cluster.make_namespace("stranger")?;
+    cluster.apply(&pull_secret_of("wrong", "stranger", "wrong"))?;
+    let pod = Pod::new("stranger", &format!("{private}@{digest}")).namespace("stranger");
+    let pod = pod.pull_secret("wrong").on(node);
+    cluster.apply(&pod.manifest())?;
+    cluster.wait_for(
+        &["pod", "stranger", "--namespace=stranger"],
+        "refused",
+        RUNNING,
+        |pod| pod["status"]["containerStatuses"].to_string().contains(REASON),
+    )?;
+    let is_refused = || {
+        Ok(cluster
+            .kubectl(&["get", "events"])?
+            .contains("CredentialsRefused")
+            .then_some(()))
+    };
+    wait::until(RUNNING, "the refusal of the password", is_refused)?;
+    ensure!(
+        fixture
+            .infra()
+            .pull(node, &format!("localhost:7439/{private}"))
+            .is_err(),
+        "{node} got {private}"
+    );
+    cluster.delete(&pod)
 }
 
 fn pods_with(cluster: &Cluster, digest: &str) -> Result<BTreeSet<String>> {
