@@ -124,6 +124,9 @@ async fn change(target: &Target, arguments: &RecallArguments, report: &mut Repor
     let after = recorded(target, &names, arguments.lift).await?;
     let gaps = reach::confirm(target, &after).await;
     console.clear_spinner();
+    if after.subjects.iter().any(|subject| subject.reason != arguments.reason) {
+        eprintln!("note: an image that was recalled before keeps its reason; to change it, edit its Recall object");
+    }
     report.complete(after, gaps);
     Ok(())
 }
@@ -138,11 +141,8 @@ async fn apply(target: &Target, subjects: &[Subject], reason: Option<&str>) -> R
         }
         (Some(kubectl), None) => return recall_objects::lift(kubectl, &digests.collect()).await,
         (None, Some(reason)) => {
-            let (mut recall, new) = (
-                Recall::default(),
-                subjects.iter().filter(|subject| subject.reason.is_none()),
-            );
-            (recall.reason, recall.images) = (reason.to_owned(), new.filter_map(exact_name).collect());
+            let mut recall = Recall::default();
+            (recall.reason, recall.images) = (reason.to_owned(), subjects.iter().filter_map(exact_name).collect());
             request.put.push(recall);
         }
         (None, None) => request.lift = digests.map(|digest| digest.to_string()).collect(),

@@ -29,7 +29,7 @@ pub(super) fn read(arguments: &[String], files: &[PathBuf]) -> Result<Vec<String
     for file in files {
         let (name, bytes) = read_file(file)?;
         let listed = parse_file(&bytes).map_err(|mistake| {
-            format!("{name} is no list of images: {mistake}. To take only its digests, pass it through grep sha256:")
+            format!("cannot read the images in {name}: {mistake}. A file is a list with one image on each line, or a text with digests")
         })?;
         if listed.is_empty() {
             return Err(format!("{name} names no image"));
@@ -51,13 +51,12 @@ pub(super) fn without_proxy(names: Vec<String>, proxy: &[SocketAddr]) -> Vec<Str
 }
 
 /// A file is a list of images, or else any text. Only the digests of a text count, because its words cannot be told from
-/// names, and it may also name the repaired tags. A file with a tag on a line of its own is a list, so that a mistake in
-/// another line cannot drop that tag.
+/// names. A text with a tag on a line of its own is refused: it may be a list with a mistake, or name the repaired tag.
 fn parse_file(bytes: &[u8]) -> Result<Vec<String>, Mistake> {
     // Images are ASCII in any encoding of the text around them.
     let text = decode(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), String::from);
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || "@:/._-".contains(letter);
-    let (mut names, mut tags, mut mistakes, mut is_text) = (Vec::new(), Vec::new(), Vec::new(), false);
+    let (mut names, mut tags, mut prose) = (Vec::new(), Vec::new(), None);
     for (line, content) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
         if content.trim_start().starts_with('#') {
             continue;
@@ -65,49 +64,54 @@ fn parse_file(bytes: &[u8]) -> Result<Vec<String>, Mistake> {
         let words = content
             .split(|letter| !is_part(letter))
             .map(|word| word.trim_matches(['.', ':', '_']));
-        let exact: Vec<String> = words.filter_map(with_digest).collect();
-        if exact.is_empty() {
-            match tags_of(content) {
-                Ok(more) => tags.extend(more),
-                Err(reason) => mistakes.push(Mistake { line, reason }),
-            }
+        let exact: Result<Vec<String>, _> = words.filter_map(with_digest).collect();
+        let exact = exact.map_err(|reason| Mistake { line, reason })?;
+        let problem = if exact.is_empty() {
+            tags_of(content).map(|more| tags.extend(more)).err()
         } else {
-            is_text |= !content
+            let is_alone = content
                 .split('#')
                 .next()
                 .unwrap_or_default()
                 .trim()
                 .chars()
                 .all(is_part);
-        }
+            (!is_alone)
+                .then(|| "it has other text beside its digest, so the file's tags may be the repaired ones".to_owned())
+        };
+        prose = prose.or(problem.map(|reason| Mistake { line, reason }));
         names.extend(exact);
     }
-    if !mistakes.is_empty() && (names.is_empty() || !tags.is_empty()) {
-        return Err(mistakes.remove(0));
+    match prose {
+        Some(mistake) if names.is_empty() || !tags.is_empty() => return Err(mistake),
+        Some(_) => {
+            eprintln!("note: only the digests of a text are read; name its tags yourself, if they are affected too")
+        }
+        None => names.extend(tags),
     }
-    if is_text || !mistakes.is_empty() {
-        eprintln!("note: only the digests of a text are read; name its tags yourself, if they are affected too");
-    }
-    Ok([names, tags].concat())
+    Ok(names)
 }
 
-/// Parses a line of a list that has no `sha256:`.
+/// Parses a line of a list that has no digest.
 fn tags_of(line: &str) -> Result<Vec<String>, String> {
-    if let Ok(ImageArgument::Digest(digest)) = line.split('#').next().unwrap_or_default().trim().parse() {
-        return Ok(vec![digest.to_string()]);
-    }
     let images = parse_list(line.as_bytes()).map_err(|mistake| mistake.reason)?;
     images.iter().map(name_of).collect()
 }
 
-/// Returns the image if a word is `DIGEST`, or ends with `@DIGEST`, or is a link to a digest.
-fn with_digest(word: &str) -> Option<String> {
-    let (name, rest) = word.split_at(word.to_ascii_lowercase().find("sha256:")?);
-    let digest = digest(&rest.to_ascii_lowercase())?;
-    let image = name
+/// Returns the image if a word is `DIGEST` with or without its algorithm, ends with `@DIGEST`, or is a link to a digest.
+/// A damaged digest is an error.
+fn with_digest(word: &str) -> Option<Result<String, String>> {
+    let lower = word.to_ascii_lowercase();
+    let Some(at) = lower.find("sha256:") else {
+        return digest(&format!("sha256:{lower}")).map(|digest| Ok(digest.to_string()));
+    };
+    let Some(digest) = digest(&lower[at..]) else {
+        return Some(Err(format!("{word} is no complete digest: correct it, or delete it")));
+    };
+    let image = word[..at]
         .strip_suffix('@')
         .and_then(|name| parse_argument(&format!("{name}@{digest}")).ok());
-    Some(image.unwrap_or_else(|| digest.to_string()))
+    Some(Ok(image.unwrap_or_else(|| digest.to_string())))
 }
 
 fn digest(text: &str) -> Option<Digest> {
@@ -164,6 +168,15 @@ mod tests {
         assert_eq!(parse_file(b"a.test/app:1\nPlease stop using it\n").unwrap_err().line, 2);
         let with_typo = format!("{}\na.test/app:1\na.test/B:1\n", Digest::sha256(b"1"));
         assert_eq!(parse_file(with_typo.as_bytes()).unwrap_err().line, 3);
+        let digest = Digest::sha256(b"1");
+        let with_repaired = format!("## Affected\n- {digest}\n## Fixed\n- a.test/app:3\n");
+        assert_eq!(parse_file(with_repaired.as_bytes()).unwrap_err().line, 2);
+        let damaged = format!("x,{digest}\ny,{}\n", &digest.as_str()[..69]);
+        assert_eq!(parse_file(damaged.as_bytes()).unwrap_err().line, 2);
+        assert_eq!(
+            parse_file(format!("x,{}", digest.encoded()).as_bytes()).unwrap(),
+            [digest.as_str()]
+        );
         let in_latin_1 = [b"Caf\xe9: ", Digest::sha256(b"1").as_str().as_bytes()].concat();
         assert_eq!(parse_file(&in_latin_1).unwrap().len(), 1);
         assert!(

@@ -158,8 +158,9 @@ impl fmt::Display for Preview<'_> {
                 .map(|tag| format!("an earlier version of {tag}"));
             let cached = Vec::from_iter(subject.images.keys().cloned().chain(versions));
             let is_unseen = [&cached, &pods, &nodes, &pulls].iter().all(|lines| lines.is_empty());
-            if is_unseen && subject.name.ends_with(digest.as_str()) && subject.reason.is_none() {
-                unseen.push(subject.name.clone());
+            if is_unseen && subject.name.ends_with(digest.as_str()) {
+                let reason = subject.reason.iter().map(|reason| format!(", recalled: {reason}"));
+                unseen.push(subject.name.clone() + &String::from_iter(reason));
                 continue;
             }
             writeln!(f, "{}", subject.name)?;
@@ -224,8 +225,14 @@ impl fmt::Display for Report {
         if self.action != Action::Recall {
             return Ok(());
         }
-        let tags = self.subjects.iter().flat_map(|subject| &subject.images);
-        let ways_out = BTreeSet::from_iter(tags.filter_map(|(name, history)| way_out(name, history.clone()?)));
+        let mut ways_out = BTreeSet::new();
+        for Subject { digest, images, .. } in &self.subjects {
+            ways_out.extend(
+                images
+                    .iter()
+                    .filter_map(|(name, history)| way_out(name, history.clone()?, digest.as_ref()?)),
+            );
+        }
         for way_out in ways_out {
             writeln!(f, "\n{}", hints::adapted(&way_out))?;
         }
@@ -251,30 +258,44 @@ impl fmt::Display for Report {
 }
 
 /// Says how a tag gets a working image. A recalled version does not count as cached.
-fn way_out(name: &str, history: TagHistory) -> Option<String> {
+fn way_out(name: &str, history: TagHistory, recalled: &Digest) -> Option<String> {
     let history = History::new(&TaggedImage::of(&name.parse().ok()?).ok()?, Some(history)).ok()?;
-    let earlier = history.history.versions.iter().skip(1).find(|version| version.cached);
-    Some(match (history.previous(), earlier) {
-        (Ok(previous), _) => format!(
-            "{name} has an earlier image, {}. If it is safe, run:\n  kuik rollback {name}",
-            short_digest(previous)
-        ),
-        (_, Some(earlier)) => {
-            let digest = short_digest(&earlier.digest);
-            format!("{name} has an earlier image, {digest}. If it is safe, run:\n  kuik freeze {name} --at {digest}")
+    let TagHistory {
+        versions,
+        held_back,
+        frozen,
+        ..
+    } = &history.history;
+    let offer = |kind: &str, digest: &str, command: &str| {
+        let digest = short_digest(digest);
+        format!(
+            "{name} has {kind} image, {digest}. If it is safe, run:\n  kuik {}",
+            command.replace("DIGEST", digest)
+        )
+    };
+    let (freeze, none) = (
+        format!("freeze {name} --at DIGEST"),
+        format!("{name} has no earlier image in the cache"),
+    );
+    let earlier = versions.iter().skip(1).find(|version| version.cached);
+    let mut way_out = match (history.previous(), earlier, held_back) {
+        (Ok(previous), ..) => offer("an earlier", previous, &format!("rollback {name}")),
+        (_, Some(earlier), _) => offer("an earlier", &earlier.digest, &freeze),
+        (.., Some(newer)) => offer("a newer", &newer.digest, &freeze),
+        _ if *frozen => {
+            format!("{none}, and is frozen. To let it follow its registry again, run:\n  kuik unfreeze {name}")
         }
-        (_, None) if history.history.frozen => {
-            format!(
-                "{name} has no earlier image in the cache, and is frozen. To let it follow its registry again, run:\n  kuik unfreeze {name}"
-            )
-        }
-        (_, None) => format!(
-            "{name} has no earlier image in the cache. Its pulls fail until its registry has another image under the tag."
-        ),
-    })
+        _ => format!("{none}. It stays recalled until its registry has another image under the tag."),
+    };
+    if versions.first()?.digest != recalled.as_str() {
+        way_out += &format!(
+            "\nThe recall covers only some of its manifests, so other platforms may be served. To cover all, recall {name}."
+        );
+    }
+    Some(way_out)
 }
 
-/// Writes each line after the label. Complete digests in names are shortened.
+/// Writes each line after the label.
 fn write_lines(f: &mut fmt::Formatter<'_>, label: &str, lines: &[String]) -> fmt::Result {
     let n_shown = if f.alternate() {
         lines.len()
@@ -282,13 +303,7 @@ fn write_lines(f: &mut fmt::Formatter<'_>, label: &str, lines: &[String]) -> fmt
         lines.len().min(LINES_MAX)
     };
     for line in &lines[..n_shown] {
-        match line
-            .split_once('@')
-            .filter(|(_, digest)| !f.alternate() && digest.parse::<Digest>().is_ok())
-        {
-            Some((name, digest)) => writeln!(f, "{label}{name}@{}", short_digest(digest))?,
-            None => writeln!(f, "{label}{line}")?,
-        }
+        writeln!(f, "{label}{line}")?;
     }
     if n_shown < lines.len() {
         writeln!(f, "{label}and {} more, which -o wide lists", lines.len() - n_shown)?;

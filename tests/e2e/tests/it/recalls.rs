@@ -124,13 +124,22 @@ fn proxy_refuses_an_uncached_image_after_its_restart_with_all_cache_nodes_down()
 }
 
 #[test]
-fn recall_of_one_platform_leaves_the_others() {
+fn recall_of_one_platform_leaves_the_others_and_unclear_names_are_left_out() {
     let world = World::start(|cluster, _| cluster.nodes(1));
     let image = cached(&world, with_platforms("app", 1));
     let [bad, good] = PLATFORMS.map(|platform| image.child(platform).as_str());
-    assert_has(&recall(&world.cluster, 0, &[bad]), &name(&image));
+    assert_has(
+        &recall(&world.cluster, 0, &[bad]),
+        &format!("To cover all, recall {}", name(&image)),
+    );
     assert_refuses(world.cluster.proxy_url(), &format!("app/manifests/{bad}"));
     fetch_manifest_and_blobs(world.cluster.proxy_url(), &format!("{HOST}/app"), good).unwrap();
+
+    // Either of the two images may be the malicious one.
+    let (hijacked, newer) = (cached(&world, app("2", 2)), app("2", 3));
+    world.source.push(&newer);
+    sleep(CHECK_EXPIRED);
+    assert_has(&recall(&world.cluster, 3, &[&name(&hijacked)]), newer.root().as_str());
 
     let layer = image.largest_blob().0.as_str();
     assert_has(&recall(&world.cluster, 3, &[layer]), "it is a layer");
