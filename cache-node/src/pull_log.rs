@@ -73,12 +73,12 @@ impl PullLog {
         }
         let client = match context.node.as_deref() {
             // The shared port has set this header itself.
-            Some(client) if request.is_shared => client.to_owned(),
-            node if request.is_from_proxy() => proxy_client(node),
-            _ => "anonymous".to_owned(),
+            Some(client) if request.is_shared => client,
+            node if request.is_from_proxy() => &proxy_client(node),
+            _ => "anonymous",
         };
         // Other clients share their port, so the pull that this request seems to continue may be another client's.
-        if context.continues_pull && self.pulls_index_of(&client, repository, digest) {
+        if context.continues_pull && self.pulls_index_of(client, repository, digest) {
             return;
         }
         let from = match (answer.notes.warning, answer.notes.source) {
@@ -87,7 +87,7 @@ impl PullLog {
             (None, _) => "cache",
         };
         self.history
-            .note(&client, (repository, query.reference.tag(), digest), from, now_ms());
+            .note(client, (repository, query.reference.tag(), digest), from, now_ms());
     }
 
     /// Records the pulls that the proxy of `node` has served and logged itself.

@@ -344,7 +344,9 @@ impl Registry {
         // This node may have learned meanwhile that the repository is private, and have used its credentials.
         let by_digest = query.reference.digest().is_some();
         self.authorize(&repository, &query.context, by_digest).await?;
-        self.check_recall(&answer.digest, request)?;
+        if !by_digest {
+            self.check_recall(&answer.digest, request)?;
+        }
         self.note_use(&repository, query, &answer.digest, request);
         self.parts.pulls.note(&repository, query, &answer, request);
         self.parts.traffic.manifest(&repository, query, &answer, request);

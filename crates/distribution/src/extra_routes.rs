@@ -15,7 +15,7 @@ pub trait Routes: Send + Sync + 'static {
     fn claims(&self, head: &Parts) -> bool;
 
     /// Handles a claimed request. The server discards an unread body or closes the connection, as for all requests.
-    /// If the client has no certificate, its `SocketAddr` is an extension of `head`.
+    /// The client's `SocketAddr` is an extension of `head`.
     fn handle(&self, head: Parts, body: Incoming, client: Client) -> impl Future<Output = http::Response<Body>> + Send;
 }
 

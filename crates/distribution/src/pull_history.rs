@@ -1,10 +1,10 @@
 //! Logs each image that is served, and remembers who has pulled it. When the history is full, it forgets the entries whose
 //! last pull is the oldest.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use lru::LruCache;
+use lru::{DefaultHasher, LruCache};
 use oci::{Digest, Repository, Tag};
 use proto::pulls::Pull;
 
@@ -16,7 +16,7 @@ const SAME_PULL_MS: u64 = 10_000;
 pub struct PullHistory {
     entries_max: usize,
     /// The keys are hashes, so that a repeated request copies no names.
-    hasher: RandomState,
+    hasher: DefaultHasher,
     inner: Mutex<Inner>,
 }
 
@@ -33,7 +33,7 @@ impl PullHistory {
         let pulls = LruCache::unbounded();
         Self {
             entries_max,
-            hasher: RandomState::new(),
+            hasher: DefaultHasher::default(),
             inner: Mutex::new(Inner { pulls, since_ms }),
         }
     }
@@ -41,15 +41,15 @@ impl PullHistory {
     /// Logs and records that `client` got a manifest, unless the request belongs to its last pull. [`Pull`] explains the
     /// arguments.
     pub fn note(&self, client: &str, image: (&Repository, Option<&Tag>, &Digest), from: &str, now_ms: u64) {
-        let (repository, tag, digest) = (image.0.to_string(), image.1.map(Tag::as_str), image.2.as_str());
-        let key = self.hasher.hash_one((client, &*repository, digest));
+        let (repository, tag, digest) = (image.0, image.1.map(Tag::as_str), image.2.as_str());
+        let key = self.key(client, parts_of(repository), digest);
         let mut inner = self.lock();
         let is_same = |last: &Pull| is_recent(last, now_ms) && (tag.is_none() || tag == last.tag.as_deref());
         if inner.pulls.peek(&key).is_some_and(is_same) {
             return;
         }
         let mut pull = Pull::default();
-        (pull.client, pull.repository, pull.tag) = (client.to_owned(), repository, tag.map(str::to_owned));
+        (pull.client, pull.repository, pull.tag) = (client.to_owned(), repository.to_string(), tag.map(str::to_owned));
         (pull.digest, pull.from) = (digest.to_owned(), from.to_owned());
         (pull.count, pull.first_ms, pull.last_ms) = (1, now_ms, now_ms);
         let image = pull.name();
@@ -60,16 +60,18 @@ impl PullHistory {
 
     /// Whether `client` has just pulled this digest.
     pub fn is_pulling(&self, client: &str, (repository, digest): (&Repository, &Digest), now_ms: u64) -> bool {
-        let key = self
-            .hasher
-            .hash_one((client, &*repository.to_string(), digest.as_str()));
+        let key = self.key(client, parts_of(repository), digest.as_str());
         self.lock().pulls.peek(&key).is_some_and(|last| is_recent(last, now_ms))
     }
 
     /// Adds pulls that were logged before, the oldest first.
     pub fn extend(&self, pulls: impl IntoIterator<Item = Pull>) {
         for pull in pulls {
-            let key = self.hasher.hash_one((&*pull.client, &*pull.repository, &*pull.digest));
+            let key = self.key(
+                &pull.client,
+                pull.repository.split_once('/').unwrap_or_default(),
+                &pull.digest,
+            );
             self.lock().add(key, pull, self.entries_max);
         }
     }
@@ -91,6 +93,10 @@ impl PullHistory {
         taken
     }
 
+    fn key(&self, client: &str, repository: (&str, &str), digest: &str) -> u64 {
+        self.hasher.hash_one((client, repository, digest))
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -108,6 +114,10 @@ impl Inner {
             self.since_ms = self.since_ms.max(oldest.last_ms);
         }
     }
+}
+
+fn parts_of(repository: &Repository) -> (&str, &str) {
+    (repository.host.as_str(), repository.name.as_str())
 }
 
 fn is_recent(pull: &Pull, now_ms: u64) -> bool {

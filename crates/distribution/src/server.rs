@@ -268,12 +268,9 @@ async fn serve_http<IO, R: Registry, H: Routes>(
     let limits = service.limits().clone();
     let answer = {
         let (progress, draining) = (Arc::clone(&progress), draining.clone());
-        move |mut request: http::Request<_>| {
-            // Only routes need the address, and only for a client without a certificate.
-            if let Some(address) = address.filter(|_| client != Client::TlsVerified) {
-                request.extensions_mut().insert(address);
-            }
-            let answer = Arc::clone(&service).answer(request, client, certificate.clone(), Arc::clone(&progress));
+        move |request| {
+            let answer =
+                Arc::clone(&service).answer(request, (client, address), certificate.clone(), Arc::clone(&progress));
             let draining = draining.clone();
             async move {
                 let mut answer = answer.await;

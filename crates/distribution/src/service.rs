@@ -5,6 +5,7 @@ mod multipart;
 
 use std::convert::Infallible;
 use std::error::Error;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::header::{EXPECT, WWW_AUTHENTICATE};
@@ -51,7 +52,7 @@ impl<R: Registry, H: Routes> Service<R, H> {
     pub(crate) async fn answer(
         self: Arc<Self>,
         request: Request<Incoming>,
-        client: Client,
+        (client, address): (Client, Option<SocketAddr>),
         certificate: Option<PeerCertificate>,
         progress: Arc<Progress>,
     ) -> Result<Response<Body>, Infallible> {
@@ -61,6 +62,9 @@ impl<R: Registry, H: Routes> Service<R, H> {
             parts.extensions.insert(certificate);
         }
         let response = if self.routes.claims(&parts) {
+            if let Some(address) = address {
+                parts.extensions.insert(address);
+            }
             self.routes.handle(parts, body, client).await
         } else {
             self.answer_protocol(parts, body, client).await
