@@ -22,7 +22,7 @@ const HOST: &str = "source.test";
 const N_RECALLS: usize = 10_000;
 const N_CONNECTIONS: usize = 16;
 /// Many short rounds, so that a noisy moment hits both versions alike.
-const N_ROUNDS: usize = 41;
+const N_ROUNDS: usize = 31;
 const ROUND: Duration = Duration::from_millis(400);
 
 #[derive(Serialize)]
@@ -47,9 +47,23 @@ pub(crate) fn run() -> Result<Figures> {
     let images =
         Vec::from_iter((0..N_CONNECTIONS).map(|tag| testkit::image("app").tag(&tag.to_string()).layer("a").build()));
     images.iter().for_each(|image| source.push(image));
-    let builder = || Cluster::builder().nodes(1).upstream(HOST, &source.url());
+    // A tag's check at the source, once a second, would fall into the rounds of one side more often than into the other's.
+    let builder = || {
+        Cluster::builder()
+            .nodes(1)
+            .upstream(HOST, &source.url())
+            .settings("freshness.default = 'never'")
+    };
     let old = built_by("tools/build-release", &[BASELINE, "release"])?;
     let clusters = [builder().programs(&old).start()?, builder().start()?];
+    for (cluster, image) in clusters
+        .iter()
+        .flat_map(|cluster| images.iter().map(move |image| (cluster, image)))
+    {
+        let name = format!("{HOST}/app:{}", image.tag());
+        e2e::image::digests(cluster.proxy_url(), &name)?;
+        cluster.wait_complete(&name)?;
+    }
     recall_many(&clusters[1])?;
     let by_digest = vec![images[0].root().to_string(); N_CONNECTIONS];
     let one_tag = vec![images[0].tag().to_string(); N_CONNECTIONS];
