@@ -2,7 +2,7 @@
 
 pub(crate) mod authorization;
 mod caller;
-pub(crate) mod control;
+mod control;
 pub(crate) mod extended;
 pub(crate) mod metrics;
 mod object_store;

@@ -1,9 +1,4 @@
 //! Keeps the list of recalled digests in memory for pulls, and remembers which list each proxy enforces (ADR 55).
-//!
-//! [`change`] records recalls, and [`inspect`] says what they affect.
-
-pub(crate) mod change;
-pub(crate) mod inspect;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +21,7 @@ const PROXIES_MAX: usize = 10_000;
 
 /// The recalls that this node enforces.
 pub(crate) struct Recalls {
-    metadata: MetaHandle,
+    pub metadata: MetaHandle,
     /// Whether controllers set the recalls. Until they first do, the empty list of a new cluster says nothing.
     awaits_controller: bool,
     /// The list, and its JSON form, which all proxies fetch after a change.
@@ -84,7 +79,7 @@ impl Recalls {
     }
 
     /// Brings the list up to date with this node's state, and returns it.
-    fn update(&self) -> Result<Arc<RecallList>, ReadError> {
+    pub(crate) fn update(&self) -> Result<Arc<RecallList>, ReadError> {
         let state = self.metadata.local();
         let changes = view::recall_changes(&state)?.or((!self.awaits_controller).then_some(0));
         let cluster = view::cluster(&state)?.zip(changes);

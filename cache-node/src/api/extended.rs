@@ -1,4 +1,8 @@
-//! The gRPC service for recalls and the history of pulls.
+//! The gRPC service for recalls and the history of pulls. [`change`] records recalls, and [`inspect`] says what they
+//! affect.
+
+mod change;
+mod inspect;
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use super::control::check_role;
 use crate::pull_log::{PullLog, Search};
-use crate::recalls::{Recalls, change, inspect};
+use crate::recalls::Recalls;
 use crate::sources::Sources;
 
 /// Returns `UNAVAILABLE` until its parts are set.

@@ -10,9 +10,9 @@ use proto::recall::{IMAGES_MAX, Inspection, Subject};
 use proto::report::TagHistory;
 use tonic::Status;
 
-use super::Recalls;
 use super::change::{catch_up, internal};
 use crate::images::history::read_history;
+use crate::recalls::Recalls;
 use crate::request::Urgency;
 use crate::sources::Sources;
 

@@ -13,9 +13,9 @@ use proto::recall::{DIGESTS_MAX, REASON_CHARS_MAX, RecallList, Recorded};
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::Recalls;
 use crate::api::control::wire::write;
 use crate::membership::feature_level::{self, NotRaised};
+use crate::recalls::Recalls;
 use crate::sources::Sources;
 
 /// Maximum number of uncached images of one request whose platforms are looked up at their registries. Each lookup may
