@@ -41,6 +41,22 @@ impl Cluster {
         })
     }
 
+    /// Waits until every node has applied all that is committed now. A node answers pulls from its own state, which may lag
+    /// behind a command that has just succeeded.
+    ///
+    /// # Errors
+    /// If a node does not respond, or it takes too long.
+    pub fn wait_applied(&self) -> Result<()> {
+        let applied = || -> Result<Vec<u64>> {
+            let index = |node| Ok(self.node_status(node)?.applied_index);
+            (0..self.nodes().len()).map(index).collect()
+        };
+        let committed = applied()?.into_iter().max();
+        wait::until(BACKGROUND_DEADLINE, "all nodes to catch up", || {
+            Ok((applied()?.into_iter().min() >= committed).then_some(()))
+        })
+    }
+
     /// Waits until every blob has all its copies and no node has a fill or an upload in progress.
     ///
     /// # Errors

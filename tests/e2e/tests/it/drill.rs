@@ -114,12 +114,12 @@ fn drill_pulls_no_signature_and_leaves_a_cache_node_if_real_pulls_need_one() {
     let usual = plan(&world, &[]);
     assert!(kills_all(&usual) && usual.contains(&name(&app)) && !usual.contains(".sig"));
 
-    world.say(&["freeze", &name(&app)]);
+    world.change_rule(&["freeze", &name(&app)]);
     let frozen = plan(&world, &[]);
     assert!(!kills_all(&frozen) && frozen.contains("a rule holds back"));
     assert!(kills_all(&plan(&world, &["--force"])));
 
-    world.say(&["unfreeze", &name(&app)]);
+    world.change_rule(&["unfreeze", &name(&app)]);
     world.stop_source();
     let knows_outage = || {
         world.assert_pulls(&app);

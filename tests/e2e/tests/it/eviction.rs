@@ -276,7 +276,7 @@ fn builds_that_a_registry_deletes_stay_earlier_versions_and_the_previous_one_out
     assert!(list["by_digest"].as_array().is_none_or(Vec::is_empty), "{list}");
     let n_others = listed(&world).len() - 1;
     assert!((2..others.len()).contains(&n_others), "{list}");
-    world.say(&["rollback", &name(&builds[5])]);
+    world.change_rule(&["rollback", &name(&builds[5])]);
     assert_eq!(world.fresh_answer(&builds[5]), *builds[4].root());
 }
 

@@ -26,7 +26,7 @@ fn reference_page_has_the_output_of_a_cluster() {
     ];
 
     sections.push(section(&world, "A rollback", &["rollback", IMAGE], "sha256:"));
-    world.say(&["unfreeze", IMAGE]);
+    world.change_rule(&["unfreeze", IMAGE]);
     sleep(CHECK_EXPIRED);
     world.assert_pulls(&versions[1]);
     world.wait_served(&versions[1]);

@@ -30,6 +30,13 @@ impl World {
         String::from_utf8(self.cluster.kuik_text(arguments).unwrap()).unwrap()
     }
 
+    /// Changes the rules of a tag, waits until all nodes know the change, and returns what the command printed.
+    pub(crate) fn change_rule(&self, arguments: &[&str]) -> String {
+        let printed = self.say(arguments);
+        self.cluster.wait_applied().unwrap();
+        printed
+    }
+
     fn refusal(&self, arguments: &[&str]) -> String {
         self.cluster.kuik_text(arguments).unwrap_err().to_string()
     }
@@ -72,7 +79,11 @@ fn rollback_serves_the_good_image_until_the_tag_is_unfrozen() {
     world.assert_pulls(&bad);
     world.wait_served(&bad);
 
-    assert!(world.say(&["rollback", SCANNER]).contains(&good.root().as_str()[..19]));
+    assert!(
+        world
+            .change_rule(&["rollback", SCANNER])
+            .contains(&good.root().as_str()[..19])
+    );
     world.wait_served(&good);
     world.source.forget_requests();
     world.assert_all_serve(&good);
@@ -115,14 +126,18 @@ fn rollback_serves_the_good_image_until_the_tag_is_unfrozen() {
 
     world.cluster.restart().unwrap();
     world.assert_all_serve(&good);
-    assert!(world.say(&["unfreeze", SCANNER]).contains("follows its source"));
+    assert!(world.change_rule(&["unfreeze", SCANNER]).contains("follows its source"));
     world.stop_source();
     world.assert_all_serve(&good);
     world.restart_source();
     assert_eq!(world.fresh_answer(&bad), *bad.root());
     // The freeze has ended too early.
     world.wait_served(&bad);
-    assert!(world.say(&["rollback", SCANNER]).contains(&good.root().as_str()[..19]));
+    assert!(
+        world
+            .change_rule(&["rollback", SCANNER])
+            .contains(&good.root().as_str()[..19])
+    );
 }
 
 #[test]
@@ -137,7 +152,7 @@ fn freeze_applies_as_soon_as_a_cache_node_is_back() {
     );
     world.source.push(&good);
     world.cache(&good);
-    world.say(&["freeze", SCANNER]);
+    world.change_rule(&["freeze", SCANNER]);
     world.publish(&bad);
 
     world.cluster.pause(0).unwrap();
@@ -153,7 +168,7 @@ fn cool_down_holds_a_new_image_back_until_the_source_has_had_it_for_long_enough(
     const COOL_DOWN: Duration = Duration::from_secs(4);
     let world = World::start(|cluster, _| cluster.nodes(1));
     let (good, bad, next) = (version(1), version(2), version(3));
-    let rules = world.say(&["tag-rule", "registry.test/tools/scanner", "--cool-down", "24h"]);
+    let rules = world.change_rule(&["tag-rule", "registry.test/tools/scanner", "--cool-down", "24h"]);
     assert!(rules.contains("scanner:*") && rules.contains("1d"), "{rules}");
     assert!(
         world
@@ -176,7 +191,7 @@ fn cool_down_holds_a_new_image_back_until_the_source_has_had_it_for_long_enough(
     world.assert_all_serve(&good);
     world.wait_history(|history| history["held_back"].is_null() && history["versions"][1].is_null());
 
-    world.say(&["tag-rule", SCANNER, "--cool-down", "4s"]);
+    world.change_rule(&["tag-rule", SCANNER, "--cool-down", "4s"]);
     world.publish(&next);
     let first_seen = Instant::now();
     wait::until(RECOVERY_MAX, "the end of the cool-down", || {
@@ -196,7 +211,7 @@ fn served_image_is_complete_again_after_a_restore_during_a_cool_down() {
         version(1),
         version(2),
     );
-    world.say(&["tag-rule", SCANNER, "--cool-down", "24h"]);
+    world.change_rule(&["tag-rule", SCANNER, "--cool-down", "24h"]);
     world.source.push(&good);
     world.cache(&good);
     world.wait_served(&good);
@@ -218,10 +233,10 @@ fn freshness_of_a_tag_comes_before_that_of_the_configuration() {
     let (world, old, new) = (World::start(|cluster, _| cluster.nodes(1)), version(1), version(2));
     world.source.push(&old);
     world.cache(&old);
-    world.say(&["tag-rule", "registry.test/tools/scanner:l*", "--freshness", "after: 1h"]);
+    world.change_rule(&["tag-rule", "registry.test/tools/scanner:l*", "--freshness", "after: 1h"]);
     world.publish(&new);
     world.assert_all_serve(&old);
-    let rules = world.say(&["tag-rule", "registry.test/tools/scanner:l*", "--remove"]);
+    let rules = world.change_rule(&["tag-rule", "registry.test/tools/scanner:l*", "--remove"]);
     assert!(rules.contains("has no rules"), "{rules}");
     world.assert_all_serve(&new);
 }
@@ -236,7 +251,7 @@ fn simultaneous_freezes_of_one_repository_all_last() {
     }
     scope(|scope| {
         for image in &images {
-            scope.spawn(|| world.say(&["freeze", &name(image)]));
+            scope.spawn(|| world.change_rule(&["freeze", &name(image)]));
         }
     });
     assert_eq!(world.say(&["images"]).matches("frozen").count(), images.len());
@@ -257,7 +272,7 @@ fn rollback_ignores_a_restored_version_and_holds_during_a_restart() {
         }
     }
     world.say(&["restore", backup.to_str().unwrap()]);
-    world.say(&["rollback", SCANNER]);
+    world.change_rule(&["rollback", SCANNER]);
     world.assert_all_serve(&version(3));
 
     let url = manifest_url(world.cluster.proxy_url(), &version(3));
@@ -278,7 +293,7 @@ fn tag_that_moves_faster_than_its_cool_down_needs_attention() {
     world.source.push(&version(0));
     world.cache(&version(0));
     world.wait_served(&version(0));
-    world.say(&["tag-rule", SCANNER, "--cool-down", "2s"]);
+    world.change_rule(&["tag-rule", SCANNER, "--cool-down", "2s"]);
     let mut builds = (1..).map(version);
     wait::until(RECOVERY_MAX, "the warning", || {
         world.publish(&builds.next().unwrap());

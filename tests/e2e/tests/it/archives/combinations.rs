@@ -14,7 +14,7 @@ fn tag_moves_only_on_request_and_its_source_still_wins() {
     let (load, tag) = (format!("load {}", laptop.archive(&loaded)), name(&pulled));
     world.source.push(&pulled);
     world.cache(&pulled);
-    world.say(&["tag-rule", &tag, "--cool-down", "24h"]);
+    world.change_rule(&["tag-rule", &tag, "--cool-down", "24h"]);
     expect(&world.cluster, &format!("{load} --missing"), (0, "is left alone"));
     expect(&world.cluster, &format!("{load} --replace"), (1, "pulls follow it"));
     world.stop_source();
@@ -34,11 +34,11 @@ fn tag_moves_only_on_request_and_its_source_still_wins() {
     expect(&world.cluster, &format!("{load} --replace"), (0, "is loaded"));
     std::thread::sleep(crate::faults::world::CHECK_EXPIRED);
     world.assert_pulls(&loaded);
-    world.say(&["rollback", &tag]);
+    world.change_rule(&["rollback", &tag]);
     world.assert_pulls(&pulled);
     expect(&world.cluster, &format!("{load} --replace"), (1, "frozen"));
 
-    world.say(&["unfreeze", &tag]);
+    world.change_rule(&["unfreeze", &tag]);
     expect(&world.cluster, &format!("{load} --replace"), (0, "is loaded"));
     world.source.push(&pushed);
     world.restart_source();

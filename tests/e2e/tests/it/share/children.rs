@@ -175,7 +175,7 @@ fn frozen_tag_of_the_parent_binds_only_those_who_ask_it_for_tags() {
     let (mut world, url) = shared(OPEN);
     let (frozen, pushed) = (publish(&world, 1), app("1", 2));
     world.cache(&frozen);
-    world.say(&["freeze", &name(&frozen)]);
+    world.change_rule(&["freeze", &name(&frozen)]);
     world.source.push(&pushed);
     std::thread::sleep(CHECK_EXPIRED);
 

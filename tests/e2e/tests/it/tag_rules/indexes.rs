@@ -30,11 +30,11 @@ fn rollback_passes_over_indexes_that_differ_only_in_unused_platforms() {
         world.publish_and_warm(image);
     }
     world.wait_history(|history| history["versions"].as_array().unwrap().len() == 2);
-    world.say(&["rollback", SCANNER]);
+    world.change_rule(&["rollback", SCANNER]);
     world.assert_all_serve(&good);
 
     // The registry withdraws the bad build, to which no rollback may lead.
-    world.say(&["unfreeze", SCANNER]);
+    world.change_rule(&["unfreeze", SCANNER]);
     world.publish_and_warm(&index(1, 4));
     assert!(world.refusal(&["rollback", SCANNER]).contains("already returned"));
 }
@@ -43,14 +43,14 @@ fn rollback_passes_over_indexes_that_differ_only_in_unused_platforms() {
 fn index_in_its_cool_down_is_fetched_and_can_be_taken_early() {
     let (world, new) = (World::start(|cluster, _| cluster.nodes(1)), index(2, 2));
     world.publish_and_warm(&index(1, 1));
-    world.say(&["tag-rule", SCANNER, "--cool-down", "24h"]);
+    world.change_rule(&["tag-rule", SCANNER, "--cool-down", "24h"]);
     world.publish(&new);
     world.assert_all_serve(&index(1, 1));
     world.wait_history(|history| history["held_back"]["digest"] == new.root().as_str());
     assert!(world.refusal(&["rollback", SCANNER]).contains("in its cool-down"));
-    world.say(&["freeze", SCANNER, "--at", new.root().as_str()]);
+    world.change_rule(&["freeze", SCANNER, "--at", new.root().as_str()]);
     world.wait_served(&new);
-    world.say(&["unfreeze", SCANNER]);
+    world.change_rule(&["unfreeze", SCANNER]);
     world.assert_all_serve(&new);
     assert_eq!(world.source.count(&On::manifest(new.child("linux/s390x").as_str())), 0);
 }
@@ -64,7 +64,7 @@ fn unfinished_index_is_checked_again_and_cached_although_clients_only_resolve_it
         .layer("a")
         .index()
         .build();
-    world.say(&["tag-rule", SCANNER, "--freshness", "never"]);
+    world.change_rule(&["tag-rule", SCANNER, "--freshness", "never"]);
     for image in [&unfinished, &index(1, 1)] {
         world.publish(image);
         world.assert_all_serve(image);
