@@ -38,69 +38,64 @@ pub(crate) async fn set(recalls: &Recalls, sources: &Sources, request: SetRecall
 /// Commits what differs from the state. The controller repeats its request, which usually changes nothing.
 async fn commit_changes(recalls: &Recalls, sources: &Sources, request: SetRecallsRequest) -> Result<(), Status> {
     let wanted = parse(&request)?;
-    let before = catch_up(recalls).await?;
-    let recorded = view::recalls(&recalls.metadata.local()).map_err(internal)?;
-    let recorded = BTreeMap::from_iter(recorded.iter().map(|recall| (&recall.digest, recall)));
+    let has_version = catch_up(recalls).await?.version.is_some();
     let lifted = BTreeSet::from_iter(request.lift.iter().map(String::as_str));
     let is_lifted =
-        |digest: &&&Digest| lifted.contains(digest.as_str()) || (request.replace && !wanted.contains_key(digest));
-    let lift: Vec<Digest> = recorded
-        .keys()
-        .filter(is_lifted)
-        .map(|digest| (*digest).clone())
-        .collect();
+        |digest: &Digest| lifted.contains(digest.as_str()) || (request.replace && !wanted.contains_key(digest));
+    let recorded = view::recalls(&recalls.metadata.local()).map_err(internal)?.into_iter();
+    let (lift, kept): (BTreeMap<_, _>, BTreeMap<_, _>) = recorded
+        .map(|recall| (recall.digest.clone(), recall))
+        .partition(|(digest, _)| is_lifted(digest));
     let is_changed = |recall: &Recall| {
-        recorded
-            .get(&recall.digest)
+        kept.get(&recall.digest)
             .is_none_or(|old| old.reason != recall.reason || old.children.len() < recall.children.len())
     };
     let put: Vec<Recall> = wanted.into_values().filter(is_changed).collect();
-    // Platforms that the request has were accepted before, so they must not keep a new cluster from getting its recalls.
-    let mut new = BTreeSet::new();
-    for Recall { digest, .. } in put.iter().filter(|recall| !recorded.contains_key(&recall.digest)) {
-        new.extend(view::descendants(&recalls.metadata.local(), digest).map_err(internal)?);
-        new.insert(digest.clone());
-    }
-    let n_new = new.iter().filter(|digest| before.refusal(digest).is_none()).count();
+    check_limit(recalls, &kept, &put)?;
 
-    let has_level = view::feature_level(&recalls.metadata.local()).map_err(internal)? >= FeatureLevel::RECALLS;
-    if has_level && before.version.is_none() && request.replace && put.is_empty() {
+    if view::feature_level(&recalls.metadata.local()).map_err(internal)? < FeatureLevel::RECALLS {
+        if put.is_empty() {
+            return Ok(());
+        }
+        end_rollback_window(recalls).await?;
+    } else if !has_version && request.replace && put.is_empty() {
         // The proxies may have the recalls of an earlier cluster, and keep them until this list has a version.
         write(&recalls.metadata, ExtendedCommand::PutRecalls(Vec::new()).into()).await?;
-    }
-    for part in lift.chunks(RECALLS_AT_ONCE_MAX) {
-        write(&recalls.metadata, ExtendedCommand::LiftRecalls(part.to_vec()).into()).await?;
-        part.iter().for_each(|digest| tracing::info!(%digest, "recall lifted"));
-    }
-    if put.is_empty() {
-        return Ok(());
-    }
-    if n_new > 0 && catch_up(recalls).await?.digests().len() + n_new > DIGESTS_MAX {
-        return Err(Status::failed_precondition(format!(
-            "at most {DIGESTS_MAX} digests can be recalled, with those of their platforms: lift older recalls"
-        )));
-    }
-    if !has_level {
-        end_rollback_window(recalls).await?;
     }
     commit(recalls, &put).await?;
     for Recall { digest, reason, .. } in &put {
         tracing::info!(%digest, reason, "image recalled");
     }
-    commit(recalls, &with_platforms(recalls, sources, put).await).await
+    commit(recalls, &with_platforms(recalls, sources, put).await).await?;
+    // The lifts come last, because a new recall may take over the platforms of a lifted one.
+    for part in Vec::from_iter(lift.into_keys()).chunks(RECALLS_AT_ONCE_MAX) {
+        write(&recalls.metadata, ExtendedCommand::LiftRecalls(part.to_vec()).into()).await?;
+        part.iter().for_each(|digest| tracing::info!(%digest, "recall lifted"));
+    }
+    Ok(())
+}
+
+/// Platforms that the request has were accepted before, so they must not keep a new cluster from getting its recalls.
+fn check_limit(recalls: &Recalls, kept: &BTreeMap<Digest, Recall>, put: &[Recall]) -> Result<(), Status> {
+    let mut digests = BTreeSet::from_iter(kept.values().flat_map(Recall::digests).cloned());
+    let limit = digests.len().max(DIGESTS_MAX);
+    for Recall { digest, .. } in put {
+        digests.extend(view::descendants(&recalls.metadata.local(), digest).map_err(internal)?);
+        digests.insert(digest.clone());
+    }
+    if digests.len() > limit {
+        return Err(Status::failed_precondition(format!(
+            "at most {DIGESTS_MAX} digests can be recalled, with those of their platforms: lift older recalls"
+        )));
+    }
+    Ok(())
 }
 
 fn parse(request: &SetRecallsRequest) -> Result<BTreeMap<Digest, Recall>, Status> {
     let mut recalls = BTreeMap::new();
     for group in &request.put {
-        let one_line = |letter: char| if letter.is_control() { ' ' } else { letter };
-        let reason: String = group
-            .reason
-            .trim()
-            .chars()
-            .map(one_line)
-            .take(REASON_CHARS_MAX)
-            .collect();
+        let reason = group.reason.trim().replace(char::is_control, " ");
+        let reason = String::from_iter(reason.chars().take(REASON_CHARS_MAX));
         for image in &group.images {
             let digest = image.rsplit('@').next().unwrap_or_default().parse::<Digest>();
             let digest = digest.map_err(|_| Status::invalid_argument(format!("{image:?} has no valid digest")))?;
