@@ -174,8 +174,6 @@ pub struct Subject {
     pub digest: Option<Digest>,
     /// Why the image cannot be recalled.
     pub problem: Option<String>,
-    /// Whether the name is a tag that is not cached, so that its registry has supplied the digest.
-    pub resolved_by_registry: bool,
     /// The reason, if the digest is recalled.
     pub reason: Option<String>,
     /// When it was recalled, in milliseconds since 1970.
@@ -185,8 +183,6 @@ pub struct Subject {
     pub related: Vec<Digest>,
     /// The cached images whose pulls fail, with the history of each tag.
     pub images: BTreeMap<String, Option<TagHistory>>,
-    /// The tags that keep it only as an earlier version.
-    pub earlier_version_of: Vec<String>,
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use daemon::runtime::one_line;
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::{FeatureLevel, Read, ReadError, Recall, view};
-use oci::{Digest, ImageReference};
+use oci::{Digest, ImageReference, ManifestReference};
 use proto::recall::{IMAGES_MAX, Inspection, Subject};
 use proto::report::TagHistory;
 use tonic::Status;
@@ -38,10 +38,7 @@ pub(crate) async fn inspect(recalls: &Recalls, sources: &Sources, names: Vec<Str
     let subject = |name: String| async move {
         let mut subject = Subject::default();
         match resolve(recalls, sources, &name).await? {
-            Ok((digest, resolved_by_registry)) => {
-                subject.resolved_by_registry = resolved_by_registry;
-                describe(&state(), digest, &mut subject)?;
-            }
+            Ok(digest) => describe(&state(), digest, &mut subject)?,
             Err(problem) => subject.problem = Some(problem),
         }
         subject.name = name;
@@ -59,43 +56,35 @@ fn name_of(Recall { repository, digest, .. }: &Recall) -> String {
         .map_or_else(|| digest.to_string(), |repository| format!("{repository}@{digest}"))
 }
 
-/// Returns the digest and whether the registry has supplied it, or else why there is none.
-async fn resolve(
-    recalls: &Recalls,
-    sources: &Sources,
-    name: &str,
-) -> Result<Result<(Digest, bool), String>, ReadError> {
+/// Returns the digest, or else why there is none.
+async fn resolve(recalls: &Recalls, sources: &Sources, name: &str) -> Result<Result<Digest, String>, ReadError> {
     let image = match (name.parse::<Digest>(), name.parse::<ImageReference>()) {
-        (Ok(digest), _) if digest.verifier().is_ok() => return Ok(Ok((digest, false))),
+        (Ok(digest), _) if digest.verifier().is_ok() => return Ok(Ok(digest)),
         (_, Ok(image)) => image,
         (_, Err(error)) => return Ok(Err(one_line(&error))),
     };
-    let (state, manifest) = (|| recalls.metadata.local(), image.manifest());
+    let tag = match image.manifest() {
+        ManifestReference::Digest(digest) => return Ok(Ok(digest)),
+        ManifestReference::Tag(tag) => tag,
+    };
+    let state = || recalls.metadata.local();
     let cached = view::pulled_digest(&state(), &image)?;
     let is_recalled = |digest: &Digest| matches!(view::recall_of(&state(), digest), Ok(Some(_)));
-    let Some(tag) = manifest.tag().filter(|_| !cached.as_ref().is_some_and(is_recalled)) else {
-        return Ok(cached
-            .map(|digest| (digest, false))
-            .ok_or_else(|| "it has no digest".to_owned()));
-    };
-    let versions = history_of(&state(), &image)?
-        .into_iter()
-        .flat_map(|history| history.versions);
-    let recalled = versions
-        .filter_map(|version| version.digest.parse().ok())
-        .find(is_recalled);
-    let head = sources
-        .head_tag(&image.repository, tag, Urgency::Needed, SOURCE_TIMEOUT)
-        .await;
+    let versions = history_of(&state(), &image)?.map(|history| history.versions);
+    let mut versions = versions.into_iter().flatten().filter_map(|one| one.digest.parse().ok());
+    let recalled = versions.find(is_recalled);
+    let head = sources.head_tag(&image.repository, &tag, Urgency::Needed, SOURCE_TIMEOUT);
     // If a tag has two images, only the user knows which is the malicious one.
     let moved = |how: String| Err(format!("the tag has moved {how}: name the digest that you mean"));
-    Ok(match (cached, recalled, head) {
-        (Some(now), Some(earlier), _) => moved(format!("from {earlier}, which is recalled, to {now}")),
+    Ok(match (cached, recalled, head.await) {
+        (Some(now), Some(earlier), _) if !is_recalled(&now) => {
+            moved(format!("from {earlier}, which is recalled, to {now}"))
+        }
         (Some(cached), _, Ok(head)) if head.digest != cached => {
             moved(format!("from {cached} in the cache to {} at its registry", head.digest))
         }
-        (Some(cached), ..) => Ok((cached, false)),
-        (None, _, Ok(head)) => Ok((head.digest, true)),
+        (Some(cached), ..) => Ok(cached),
+        (None, _, Ok(head)) => Ok(head.digest),
         (None, _, Err(error)) => Err(format!(
             "the tag is not cached, and its registry gives no digest for it ({}): name its digest instead",
             one_line(&error)
@@ -132,30 +121,16 @@ fn describe(state: &impl Read, digest: Digest, subject: &mut Subject) -> Result<
         let blobs = view::manifest(state, &manifest)?.map(|record| record.references.blobs);
         // Some runtimes report the configuration, which is the first blob, as the id of an image.
         related.extend(blobs.into_iter().flatten().next().map(|blob| blob.digest));
-        for keeper in view::keepers(state, &manifest, None)? {
-            add_image(state, keeper, subject)?;
+        for view::Keeper { mut image, root } in view::keepers(state, &manifest, None)? {
+            // An earlier version of a tag is pulled by its digest.
+            if view::pulled_digest(state, &image)?.as_ref() != Some(&root) {
+                image = ImageReference::new(image.repository, ManifestReference::Digest(root));
+            }
+            subject.images.insert(image.canonical(), history_of(state, &image)?);
         }
     }
-    subject
-        .earlier_version_of
-        .retain(|name| !subject.images.contains_key(name));
-    subject.earlier_version_of.sort();
-    subject.earlier_version_of.dedup();
     subject.recalled_at_ms = recall.as_ref().map(|recall| recall.at_ms);
     subject.reason = recall.map(|recall| recall.reason);
     (subject.digest, subject.related) = (Some(digest), related.into_iter().collect());
-    Ok(())
-}
-
-fn add_image(
-    state: &impl Read,
-    view::Keeper { image, root }: view::Keeper,
-    subject: &mut Subject,
-) -> Result<(), ReadError> {
-    if view::pulled_digest(state, &image)? != Some(root) {
-        subject.earlier_version_of.push(image.canonical());
-        return Ok(());
-    }
-    subject.images.insert(image.canonical(), history_of(state, &image)?);
     Ok(())
 }

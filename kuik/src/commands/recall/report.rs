@@ -152,11 +152,7 @@ impl fmt::Display for Preview<'_> {
                 continue;
             };
             let [pods, nodes, pulls] = report.holders(subject);
-            let versions = subject
-                .earlier_version_of
-                .iter()
-                .map(|tag| format!("an earlier version of {tag}"));
-            let cached = Vec::from_iter(subject.images.keys().cloned().chain(versions));
+            let cached = Vec::from_iter(subject.images.keys().cloned());
             let is_unseen = [&cached, &pods, &nodes, &pulls].iter().all(|lines| lines.is_empty());
             if is_unseen && subject.name.ends_with(digest.as_str()) {
                 let reason = subject.reason.iter().map(|reason| format!(", recalled: {reason}"));
@@ -167,13 +163,9 @@ impl fmt::Display for Preview<'_> {
             if !subject.name.ends_with(digest.as_str()) {
                 writeln!(f, "  digest    {digest}")?;
             }
-            let note = subject
-                .resolved_by_registry
-                .then(|| "the tag is not cached, so this is the digest at its registry now".to_owned());
-            write_lines(f, "  note      ", &Vec::from_iter(note))?;
-            let recalled = subject.recalled_at_ms.zip(subject.reason.as_ref());
-            let recalled = recalled.map(|(at_ms, reason)| format!("{} ago: {reason}", since(at_ms)));
-            write_lines(f, "  recalled  ", &Vec::from_iter(recalled))?;
+            if let Some((at_ms, reason)) = subject.recalled_at_ms.zip(subject.reason.as_ref()) {
+                writeln!(f, "  recalled  {} ago: {reason}", since(at_ms))?;
+            }
             for (label, lines) in [
                 ("  cached as ", cached),
                 ("  pods      ", pods),

@@ -140,6 +140,8 @@ fn recall_of_one_platform_leaves_the_others_and_unclear_names_are_left_out() {
     world.source.push(&newer);
     sleep(CHECK_EXPIRED);
     assert_has(&recall(&world.cluster, 3, &[&name(&hijacked)]), newer.root().as_str());
+    recall(&world.cluster, 0, &[hijacked.root().as_str()]);
+    assert_has(&recall(&world.cluster, 3, &[&name(&hijacked)]), newer.root().as_str());
 
     let layer = image.largest_blob().0.as_str();
     assert_has(&recall(&world.cluster, 3, &[layer]), "it is a layer");
@@ -277,6 +279,30 @@ fn child_refuses_what_its_parent_serves_and_a_mirror_request_is_refused_too() {
     let as_mirror = format!("{}/v2/scanner/manifests/1?ns={HOST}", child.proxy_url());
     assert_eq!(http::get(&as_mirror).unwrap().status, 403);
     parent.assert_pulls(&bad);
+}
+
+#[test]
+#[ignore = "long: 25 s"]
+fn recall_survives_the_recovery_from_a_lost_quorum() {
+    let mut world = World::start(|cluster, _| cluster.restart(true));
+    let bad = cached(&world, with_platforms("scanner", 1));
+    recall(&world.cluster, 0, &[&name(&bad)]);
+    let lose = |cluster: &Cluster| {
+        for node in [0, 2] {
+            std::fs::remove_dir_all(&cluster.nodes()[node].data)?;
+        }
+        // Node 2 never starts again.
+        Ok(std::fs::write(&cluster.nodes()[2].data, "no directory")?)
+    };
+    world.cluster.interrupt(&[0, 2], lose).unwrap();
+    assert_recalled(&world.cluster.nodes()[1].url, &bad);
+    let recover = || Ok(Some(world.cluster.kuik_text(&["recover", "--apply", "--lost", "0,2"])?));
+    wait::until(RECOVERY_MAX, "the recovery", recover).unwrap();
+    world.cluster.wait_restarted(0).unwrap();
+    let nodes = world.cluster.nodes();
+    for base in [&nodes[0].url, &nodes[1].url, world.cluster.proxy_url()] {
+        assert_recalled(base, &bad);
+    }
 }
 
 #[test]
