@@ -5,6 +5,8 @@
 
 mod args;
 mod commands;
+#[doc(hidden)]
+pub mod fuzzing;
 mod local;
 mod os;
 mod output;

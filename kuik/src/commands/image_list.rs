@@ -120,7 +120,7 @@ fn parse_argument(text: &str) -> Result<ImageReference, String> {
     parse_name(text)
 }
 
-pub(super) fn parse_list(bytes: &[u8]) -> Result<Vec<ImageReference>, Mistake> {
+pub(crate) fn parse_list(bytes: &[u8]) -> Result<Vec<ImageReference>, Mistake> {
     let text = decode(bytes)?.replace("\r\n", "\n");
     let mut images = Vec::new();
     for (line, content) in (1..).zip(text.split(['\n', '\r'])) {

@@ -3,7 +3,7 @@
 //! On Kubernetes the command changes Recall objects, from which the controllers set the recalls. Otherwise it sets them
 //! itself. It succeeds only once every cache node and every proxy has confirmed the change.
 
-mod advisory;
+pub(crate) mod advisory;
 mod damage;
 mod reach;
 mod report;

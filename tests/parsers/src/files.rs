@@ -47,6 +47,19 @@ pub(crate) const STORE_URLS: Target = Target {
     },
 };
 
+pub(crate) const IMAGE_LISTS: Target = Target {
+    name: "image-lists",
+    check: kuik::fuzzing::image_lists,
+    examples: || {
+        with_utf16(texts(&[
+            "IMAGE\r\nreg.test:5000/app:1 # a comment\r\nreg.test/db@DIGEST\r\n",
+            "images:\n  - \"reg.test/app:1\"\n  - nginx:1@DIGEST\n",
+            "## Affected\n\n| tag | digest |\n|---|---|\n| 1 | `reg.test/app@DIGEST` |\n\nAlso **DIGEST**.",
+            r#"{"images": ["docker-pullable://reg.test/app@DIGEST", "https://reg.test/layers/DIGEST"]}"#,
+        ]))
+    },
+};
+
 fn credentials(bytes: &[u8]) {
     let config = match docker_config::read(bytes) {
         Ok(config) => config,

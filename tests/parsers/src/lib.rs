@@ -19,7 +19,7 @@ pub struct Target {
     pub examples: fn() -> Vec<Vec<u8>>,
 }
 
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 10] = [
     protocol::NAMES,
     protocol::RANGES,
     protocol::MANIFESTS,
@@ -27,6 +27,7 @@ pub const TARGETS: [Target; 9] = [
     files::CREDENTIALS,
     files::CERTIFICATES,
     files::STORE_URLS,
+    files::IMAGE_LISTS,
     backups::BACKUPS,
     archives::ARCHIVES,
 ];

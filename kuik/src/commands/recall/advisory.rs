@@ -11,8 +11,16 @@ use reports::proxy_name;
 
 use crate::commands::image_list::{parse_list, read_file};
 
+/// The images of a file.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) images: Vec<String>,
+    /// Whether the file is a text, of which only the digests count.
+    is_text: bool,
+}
+
 /// Parses one image of the command line.
-pub(super) fn parse_argument(text: &str) -> Result<String, String> {
+pub(crate) fn parse_argument(text: &str) -> Result<String, String> {
     if text == "-" || std::path::Path::new(text).is_file() {
         return Err("to read a list of images, use --file FILE, or --file - for standard input".to_owned());
     }
@@ -28,13 +36,16 @@ pub(super) fn read(arguments: &[String], files: &[PathBuf]) -> Result<Vec<String
     let mut names = arguments.to_vec();
     for file in files {
         let (name, bytes) = read_file(file)?;
-        let listed = parse_file(&bytes).map_err(|mistake| {
+        let Listed { images, is_text } = parse_file(&bytes).map_err(|mistake| {
             format!("cannot read the images in {name}: {mistake}. A file is a list with one image on each line, or a text with digests")
         })?;
-        if listed.is_empty() {
+        if images.is_empty() {
             return Err(format!("{name} names no image"));
         }
-        names.extend(listed);
+        if is_text {
+            eprintln!("note: only the digests of a text are read; name its tags yourself, if they are affected too");
+        }
+        names.extend(images);
     }
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
@@ -52,7 +63,7 @@ pub(super) fn without_proxy(names: Vec<String>, proxy: &[SocketAddr]) -> Vec<Str
 
 /// A file is a list of images, or else any text. Only the digests of a text count, because its words cannot be told from
 /// names. A text with a tag on a line of its own is refused: it may be a list with a mistake, or name the repaired tag.
-fn parse_file(bytes: &[u8]) -> Result<Vec<String>, Mistake> {
+pub(crate) fn parse_file(bytes: &[u8]) -> Result<Listed, Mistake> {
     // Images are ASCII in any encoding of the text around them.
     let text = decode(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), String::from);
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || "@:/._-".contains(letter);
@@ -83,13 +94,12 @@ fn parse_file(bytes: &[u8]) -> Result<Vec<String>, Mistake> {
         names.extend(exact);
     }
     match prose {
-        Some(mistake) if names.is_empty() || !tags.is_empty() => return Err(mistake),
-        Some(_) => {
-            eprintln!("note: only the digests of a text are read; name its tags yourself, if they are affected too")
-        }
-        None => names.extend(tags),
+        Some(mistake) if names.is_empty() || !tags.is_empty() => Err(mistake),
+        _ => Ok(Listed {
+            images: [names, tags].concat(),
+            is_text: prose.is_some(),
+        }),
     }
-    Ok(names)
 }
 
 /// Parses a line of a list that has no digest.
@@ -159,7 +169,7 @@ mod tests {
                 both.clone(),
             ),
         ] {
-            assert_eq!(parse_file(text.as_bytes()).unwrap(), expected, "{text}");
+            assert_eq!(parse_file(text.as_bytes()).unwrap().images, expected, "{text}");
         }
     }
 
@@ -174,11 +184,11 @@ mod tests {
         let damaged = format!("x,{digest}\ny,{}\n", &digest.as_str()[..69]);
         assert_eq!(parse_file(damaged.as_bytes()).unwrap_err().line, 2);
         assert_eq!(
-            parse_file(format!("x,{}", digest.encoded()).as_bytes()).unwrap(),
+            parse_file(format!("x,{}", digest.encoded()).as_bytes()).unwrap().images,
             [digest.as_str()]
         );
         let in_latin_1 = [b"Caf\xe9: ", Digest::sha256(b"1").as_str().as_bytes()].concat();
-        assert_eq!(parse_file(&in_latin_1).unwrap().len(), 1);
+        assert_eq!(parse_file(&in_latin_1).unwrap().images.len(), 1);
         assert!(
             parse_file(b"a.test/app\n")
                 .unwrap_err()
