@@ -167,6 +167,23 @@ fn tag_is_rolled_back_and_its_loss_is_shown() {
 
 #[test]
 #[ignore = "needs a browser"]
+fn pulls_are_searched_and_lead_to_the_reason_of_a_recall() {
+    const REASON: &str = "GHSA-test steals <b>tokens</b>";
+    let (world, browser) = (scene::start(|builder| builder.nodes(1)), Browser::start(Input::Mouse));
+    world.say(&["recall", "--yes", "--reason", REASON, NGINX]);
+    browser.open(world.cluster.page_url());
+    browser.choose("Pulls");
+    browser.expect(&[NGINX, REDIS, "local"]);
+    assert_eq!(browser.accessibility_findings(), serde_json::json!([]));
+    browser.search("nothing");
+    browser.expect(&["No pull matches"]);
+    browser.open(&format!("{}/#/pulls?query=nginx", world.cluster.page_url()));
+    browser.choose(NGINX);
+    browser.expect(&[REASON]);
+}
+
+#[test]
+#[ignore = "needs a browser"]
 fn open_page_follows_the_loss_of_nodes() {
     let world = scene::start(|builder| builder.failover().copies(2));
     let browser = Browser::start(Input::Keyboard);

@@ -139,7 +139,7 @@ fn start_in_air_gap(fixture: &Fixture, (image, digest): (&str, &str), archive: &
     infra.start_sources()
 }
 
-fn failure(cluster: &Cluster, arguments: &[&str], reason: &str) -> Result<()> {
+pub(super) fn failure(cluster: &Cluster, arguments: &[&str], reason: &str) -> Result<()> {
     let result = format!("{:?}", cluster.kubectl_kuik(arguments));
     ensure!(
         result.starts_with("Err") && result.contains(reason),

@@ -10,7 +10,10 @@ use kubernetes_e2e::{
 };
 use serde_json::{Value, json};
 
+use crate::full::archives::failure;
 use crate::full::backup::lose_all_volumes;
+use crate::full::freshness::digest_run;
+use crate::full::mirror_mode::{PREPEND, preflight};
 use crate::full::tag_rules::{delete_at_source, in_network};
 use crate::full::{CACHED, READY, RUNNING, VOLUMES, pods_of};
 
@@ -40,6 +43,49 @@ fn recalled_image_starts_no_pod_until_the_recall_is_lifted() {
             .kubectl(&["delete", "pods,recalls,cachedimages", "--all"]),
     );
     fixture.remove_kuik();
+}
+
+#[test]
+#[ignore = "long: 120 s, needs the test cluster"]
+fn recalled_image_is_not_mirrored_prefetched_or_rescued() {
+    let mut fixture = Fixture::own_with_values(&["--set=mode=mirror,prefetch.enabled=true", "--set", PREPEND]);
+    fixture.must(recall_in_mirror_mode(&fixture));
+    let objects = "pods,prefetches,recalls,cachedimages";
+    fixture.must(fixture.cluster().kubectl(&["delete", objects, "--all"]));
+    fixture.remove_kuik();
+}
+
+fn recall_in_mirror_mode(fixture: &Fixture) -> Result<()> {
+    let (cluster, nodes) = (fixture.cluster(), fixture.cluster().nodes()?);
+    preflight(cluster)?;
+    let image = fixture.infra().publish(Source::Public, "mirrored:1")?;
+    let digest = digest_run(cluster, &Pod::new("victim", &image).on(&nodes[0]))?;
+    cluster.wait_cached(&image, CACHED)?;
+    let printed = cluster.kubectl_kuik(&["recall", &image, "--reason", REASON, "--yes"])?;
+    ensure!(printed.contains("use kuik as a mirror"), "{printed}");
+
+    // The registry still has the image, so the pod of a Prefetch would get it.
+    cluster.kubectl_kuik(&["prefetch", &image, "--max-disk-percent=95"])?;
+    let explains = || {
+        let prefetches = Value::from(cluster.list(&["prefetches"])?);
+        ensure!(prefetches.to_string().contains(REASON), "{prefetches}");
+        Ok(Some(()))
+    };
+    wait::until(RUNNING, "the reason in the Prefetch", explains)?;
+
+    delete_at_source(fixture, "mirrored", &digest)?;
+    let directory = tempfile::tempdir()?;
+    let archive = directory.path().join("rescued.tar").display().to_string();
+    failure(cluster, &["rescue", &image, "-o", &archive, "--yes"], REASON)?;
+    for node in &nodes[1..] {
+        ensure!(!fixture.infra().images(node)?.contains(&image), "{node} has {image}");
+        ensure!(fixture.infra().pull(node, &image).is_err(), "{node} got {image}");
+    }
+    cluster.kubectl(&["delete", "prefetches", "--all"])?;
+    cluster.kubectl_kuik(&["recall", "--lift", "--yes", &digest])?;
+    cluster
+        .start(&Pod::new("lifted", &image).on(&nodes[1]), RUNNING)
+        .map(drop)
 }
 
 fn recall_and_lift(fixture: &Fixture) -> Result<()> {
