@@ -22,8 +22,8 @@ const HOST: &str = "source.test";
 const N_RECALLS: usize = 10_000;
 const N_CONNECTIONS: usize = 16;
 /// Many short rounds, so that a noisy moment hits both versions alike.
-const N_ROUNDS: usize = 31;
-const ROUND: Duration = Duration::from_millis(400);
+const N_ROUNDS: usize = 201;
+const ROUND: Duration = Duration::from_millis(40);
 
 #[derive(Serialize)]
 pub(crate) struct Figures {
@@ -47,13 +47,7 @@ pub(crate) fn run() -> Result<Figures> {
     let images =
         Vec::from_iter((0..N_CONNECTIONS).map(|tag| testkit::image("app").tag(&tag.to_string()).layer("a").build()));
     images.iter().for_each(|image| source.push(image));
-    // A tag's check at the source, once a second, would fall into the rounds of one side more often than into the other's.
-    let builder = || {
-        Cluster::builder()
-            .nodes(1)
-            .upstream(HOST, &source.url())
-            .settings("freshness.default = 'never'")
-    };
+    let builder = || Cluster::builder().nodes(1).upstream(HOST, &source.url());
     let old = built_by("tools/build-release", &[BASELINE, "release"])?;
     let clusters = [builder().programs(&old).start()?, builder().start()?];
     for (cluster, image) in clusters
