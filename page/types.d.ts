@@ -23,6 +23,7 @@ export interface Documents {
   sources: { sources: Source[]; loading: boolean };
   removals: { removals: { image: string; at_ms: number; reason: string; explanation: string }[]; total: number };
   pulls: { pulls: Pull[]; truncated: boolean; gaps: string[] };
+  "running-pulls": { pulls: RunningPull[]; total: number };
   prefetches: { prefetches: Prefetch[] };
 }
 
@@ -34,6 +35,16 @@ export interface Pull {
   from: string;
   count: number;
   last_ms: number;
+}
+
+export interface RunningPull {
+  node: string;
+  image: string;
+  bytes_done: number;
+  bytes_total: number | null;
+  bytes_per_second: number;
+  limit: string;
+  running_ms: number;
 }
 
 export interface Prefetch {

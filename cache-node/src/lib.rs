@@ -40,6 +40,7 @@ mod object_store_client;
 mod peers;
 mod pipe;
 mod proposals;
+mod proxy_reports;
 mod pull;
 mod pull_log;
 mod recalls;

@@ -1,7 +1,7 @@
-//! Keeps the list of recalled digests in memory for pulls, and remembers which list each proxy enforces (ADR 55).
+//! Keeps the list of recalled digests in memory for pulls, and hands it to the proxies (ADR 55).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,23 +10,20 @@ use oci::{Digest, ImageReference};
 use proto::recall::{self, RecallList, RecallStatus, SYNC_INTERVAL, Version};
 use raft::{ChangeFollower, MetaHandle};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
+use crate::proxy_reports::ProxyReports;
 use crate::worker::{Next, Worker, WorkerError, Workers};
-
-/// A proxy is forgotten once it has missed a few reports. It may have been replaced by an earlier version.
-const PROXY_KNOWN_FOR: Duration = SYNC_INTERVAL.saturating_mul(4);
-/// Maximum number of remembered proxies: twice as many as the largest cluster has nodes.
-const PROXIES_MAX: usize = 10_000;
 
 /// The recalls that this node enforces.
 pub(crate) struct Recalls {
     pub metadata: MetaHandle,
+    /// What the proxies report when they ask for the list.
+    pub proxies: ProxyReports,
     /// Whether controllers set the recalls. Until they first do, the empty list of a new cluster says nothing.
     awaits_controller: bool,
     /// The list, and its JSON form, which all proxies fetch after a change.
     list: watch::Sender<(Arc<RecallList>, Bytes)>,
-    proxies: Mutex<BTreeMap<String, (Option<Version>, Instant)>>,
 }
 
 struct Updates {
@@ -42,7 +39,7 @@ impl Recalls {
             metadata,
             awaits_controller,
             list: watch::Sender::default(),
-            proxies: Mutex::default(),
+            proxies: ProxyReports::default(),
         });
         // The worker's first step reports an unreadable state.
         recalls.update().ok();
@@ -58,23 +55,16 @@ impl Recalls {
         self.list.borrow().0.refusal(digest)
     }
 
-    /// Takes note of the version that a proxy enforces. Returns the list as JSON if the proxy needs it.
-    pub(crate) fn sync(&self, proxy: &str, version: Option<Version>) -> Option<Bytes> {
+    /// Returns the list as JSON, if a proxy with this version needs it.
+    pub(crate) fn newer_than(&self, version: Option<&Version>) -> Option<Bytes> {
         let (list, json) = self.list.borrow().clone();
-        let is_needed = list.replaces(version.as_ref());
-        let mut proxies = self.proxies();
-        if proxies.len() < PROXIES_MAX || proxies.contains_key(proxy) {
-            proxies.insert(proxy.to_owned(), (version, Instant::now()));
-        }
-        is_needed.then_some(json)
+        list.replaces(version).then_some(json)
     }
 
     pub(crate) fn status(&self) -> RecallStatus {
         let mut status = RecallStatus::default();
         status.version.clone_from(&self.list.borrow().0.version);
-        for (name, (version, _)) in self.proxies().iter() {
-            status.proxies.insert(name.clone(), version.clone());
-        }
+        status.proxies = self.proxies.recalls();
         status
     }
 
@@ -104,10 +94,6 @@ impl Recalls {
         }
         Ok(Arc::clone(&self.list.borrow().0))
     }
-
-    fn proxies(&self) -> MutexGuard<'_, BTreeMap<String, (Option<Version>, Instant)>> {
-        self.proxies.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Worker for Updates {
@@ -115,9 +101,7 @@ impl Worker for Updates {
     const INTERVAL: Duration = SYNC_INTERVAL;
 
     async fn step(&mut self) -> Result<Next, WorkerError> {
-        self.recalls
-            .proxies()
-            .retain(|_, (_, at)| at.elapsed() < PROXY_KNOWN_FOR);
+        self.recalls.proxies.forget_silent();
         self.recalls.update()?;
         Ok(Next::Interval)
     }

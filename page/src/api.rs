@@ -19,7 +19,7 @@ use proto::traffic::Period;
 use reports::explain::digest;
 use reports::monitor::Monitor;
 use reports::tags::{History, TaggedImage};
-use reports::{ReportError, images, proxy_name, pulls, removals, traffic};
+use reports::{ReportError, images, proxy_name, pulls, removals, running_pulls, traffic};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -67,6 +67,7 @@ pub(crate) fn router(monitor: Arc<Monitor>, actions: Arc<dyn Actions>) -> Router
         .route("/sources", get(get_sources))
         .route("/removals", get(get_removals))
         .route("/pulls", get(get_pulls))
+        .route("/running-pulls", get(get_running_pulls))
         .route("/prefetches", get(get_prefetches))
         .route("/actions", post(act).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
         .method_not_allowed_fallback(async || {
@@ -146,6 +147,13 @@ async fn get_pulls(State(api): Shared, Query(parameters): Query<Parameters>) -> 
     let mut document = json!(pulls);
     document["gaps"] = json!(pulls.gaps());
     Ok(Json(document))
+}
+
+async fn get_running_pulls(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
+    let (offset, limit) = parameters.range()?;
+    let all = running_pulls::list(api.monitor.cluster()).await;
+    let page: Vec<_> = all.iter().skip(offset).take(limit).collect();
+    Ok(Json(json!({"pulls": page, "total": all.len()})))
 }
 
 async fn get_prefetches(State(api): Shared) -> Reply {

@@ -29,6 +29,7 @@ pub(crate) const FILES: &[(&str, &str)] = files!["../static/":
     "outage.js",
     "parts.js",
     "period.js",
+    "running_pulls.js",
     "views/history.js",
     "views/image.js",
     "views/images.js",

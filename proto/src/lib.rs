@@ -11,6 +11,7 @@ pub mod object_store;
 pub mod pod;
 pub mod prefetch;
 pub mod prepared_restore;
+pub mod progress;
 pub mod pulls;
 pub mod reason;
 pub mod recall;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use oci::Digest;
 use serde::{Deserialize, Serialize};
 
+use crate::progress::ProxyState;
 use crate::pulls::Pull;
 use crate::reason::Reason;
 use crate::report::TagHistory;
@@ -139,6 +140,7 @@ pub struct ProxySync {
     pub version: Option<Version>,
     /// The pulls that the proxy has served from source registries itself.
     pub pulls: Vec<Pull>,
+    pub state: ProxyState,
 }
 
 /// Which lists a cache node and its proxies enforce.

@@ -12,6 +12,7 @@ use daemon::tls::{Tls, TlsError};
 use oci::Repository;
 use proto::access::TierFacts;
 use proto::mirror::MirrorReport;
+use proto::progress::ProxyState;
 use tokio::sync::mpsc;
 use upstream::{DelegatedAuthorizations, RegistryClient};
 
@@ -32,6 +33,7 @@ use crate::missed_manifests::MissedManifests;
 use crate::pull::{DownloadTurns, Pull};
 use crate::recalls::Recalls;
 use crate::registry::ProxyRegistry;
+use crate::running_pulls::RunningPulls;
 use crate::source_mirrors::WithoutCacheNodes;
 use crate::swarm::Swarms;
 use crate::tag_versions::TagVersions;
@@ -164,6 +166,7 @@ pub fn start(
         pull: Arc::clone(&pull),
         mirror: Arc::clone(&mirror),
         totals: HttpTotals::default(),
+        running: RunningPulls::default(),
         knows_host: Box::new(move |host| registries.knows(host) || hosts.knows(host)),
         is_on_kubernetes: config.node_name.is_some(),
         has_cache_nodes,
@@ -188,7 +191,12 @@ pub fn start(
                     .filter_map(|node| pull.cache_nodes.url(node)),
             )
         };
-        match pull.recalls.follow(pull.backends.node_client(), nodes).await {}
+        let state = || {
+            let mut state = ProxyState::default();
+            (state.is_mirror_written, state.running) = (registry.mirror.is_written(), registry.running.report());
+            state
+        };
+        match pull.recalls.follow(pull.backends.node_client(), nodes, state).await {}
     });
     gate.open();
     Ok(Proxy { addresses, mirror })

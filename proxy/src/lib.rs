@@ -24,6 +24,7 @@ mod pull;
 mod recalls;
 mod refusal;
 mod registry;
+mod running_pulls;
 mod source_mirrors;
 mod swarm;
 mod tag_versions;

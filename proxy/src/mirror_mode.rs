@@ -59,11 +59,19 @@ impl MirrorMode {
         !self.skip.contains(host) && (!is_on_node(host.host()) || is_known(host))
     }
 
-    pub(crate) fn report(&self) -> MirrorReport {
+    /// Whether `kuik-proxy mirror` reports that the runtime's files name the proxy.
+    pub(crate) fn is_written(&self) -> bool {
+        self.files().is_some_and(|files| files.problem.is_none())
+    }
+
+    fn files(&self) -> Option<FilesReport> {
         // The file is on an in-memory volume, so reading it does not block.
-        let files = self.files_report.as_ref().and_then(|path| std::fs::read(path).ok());
+        serde_json::from_slice(&std::fs::read(self.files_report.as_ref()?).ok()?).ok()
+    }
+
+    pub(crate) fn report(&self) -> MirrorReport {
+        let mut files = self.files();
         let probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut files = files.and_then(|text| serde_json::from_slice::<FilesReport>(&text).ok());
         for host in &self.skip {
             let (host, reason) = (host.to_string(), SKIPPED_ON_PURPOSE.to_owned());
             let skipped = &mut files.get_or_insert_default().skipped;

@@ -2,7 +2,7 @@
 //!
 //! The proxy fetches the list from the cache nodes, and keeps it in a file for its next start. On Kubernetes, that file goes
 //! with the pod, so a new pod starts with the list of a ConfigMap. The same request reports the pulls that no cache node
-//! has seen.
+//! has seen, and the state of the proxy.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use distribution::PullHistory;
 use http::HeaderValue;
 use node_client::{NodeClient, NodeUrl};
 use oci::{Digest, ManifestReference, Repository};
+use proto::progress::ProxyState;
 use proto::recall::{DOCUMENT_BYTES_MAX, ProxySync, RecallList, SYNC_INTERVAL, SYNC_PATH};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -69,18 +70,24 @@ impl Recalls {
         );
     }
 
-    /// Keeps the list up to date, until dropped. `nodes` returns the cache nodes to try.
-    pub(crate) async fn follow(&self, client: &NodeClient, nodes: impl Fn() -> Vec<NodeUrl>) -> Infallible {
+    /// Keeps the list up to date, until dropped. `nodes` returns the cache nodes to try, and `state` what they are told.
+    pub(crate) async fn follow(
+        &self,
+        client: &NodeClient,
+        nodes: impl Fn() -> Vec<NodeUrl>,
+        state: impl Fn() -> ProxyState,
+    ) -> Infallible {
         let mut round = 0;
         loop {
             // The nodes take turns, because a node that is cut off from the others answers with an old list.
             let mut nodes = nodes();
             round = (round + 1) % nodes.len().max(1);
             nodes.rotate_left(round);
+            let state = state();
             for node in nodes {
                 // The second request confirms a new list at once, because `kuik recall` waits for that.
-                match self.sync(client, &node).await {
-                    Some(true) => drop(self.sync(client, &node).await),
+                match self.sync(client, &node, &state).await {
+                    Some(true) => drop(self.sync(client, &node, &state).await),
                     Some(false) => {}
                     None => continue,
                 }
@@ -91,8 +98,9 @@ impl Recalls {
     }
 
     /// Returns whether the list has changed; `None` if the node has failed, or runs a version without recalls.
-    async fn sync(&self, client: &NodeClient, node: &NodeUrl) -> Option<bool> {
+    async fn sync(&self, client: &NodeClient, node: &NodeUrl, state: &ProxyState) -> Option<bool> {
         let mut request = ProxySync::default();
+        request.state = state.clone();
         (request.version, request.pulls) = (self.list.borrow().version.clone(), self.pulls.take_finished(now_ms()));
         let body = serde_json::json!(request).to_string().into();
         let Ok(json) = client

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use distribution::{
     BlobAnswer, BlobQuery, BlobReader, BlobStream, ManifestAnswer, ManifestQuery, Notes, ReferrersAnswer,
     ReferrersQuery, Registry, RegistryError, RequestContext, TagList, TagsQuery, UnreadBlob, Urgency,
@@ -16,6 +17,7 @@ use futures::StreamExt;
 use futures::stream;
 use node_client::Offer;
 use oci::{ByteRange, Digest, Repository, RepositoryName, SourceHost, only_host_and_port};
+use proto::progress::Limit;
 use proto::reason::Reason;
 use tokio::time::Instant;
 
@@ -28,6 +30,7 @@ use crate::metrics::v1::{HttpEnd, HttpTotals};
 use crate::mirror_mode::{self, MirrorMode};
 use crate::pull::{Body, Pull};
 use crate::refusal::Refusal;
+use crate::running_pulls::{OpenRequest, RunningPulls};
 
 /// The `Retry-After` of errors: long enough for a node to restart, short compared to a runtime's own back-off.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -36,6 +39,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct ProxyRegistry<S> {
     pub(crate) pull: Arc<Pull<S>>,
     pub(crate) totals: HttpTotals,
+    pub(crate) running: RunningPulls,
     /// Returns whether the configuration or the cache nodes know a host: either a `host:port`, which a path may then
     /// write as `host-port`, or a host whose own name looks like `host-port`.
     pub(crate) knows_host: Box<dyn Fn(&SourceHost) -> bool + Send + Sync>,
@@ -153,8 +157,14 @@ impl<S: BackendClient> ProxyRegistry<S> {
             return Ok((stat, Box::new(UnreadBlob)));
         }
         let (pull, repository) = (Arc::clone(&self.pull), request.repository.clone());
+        let open = self.running.blob(&repository, &request.digest);
         let (stat, body) = self.pull.blob(request, query.range).await?;
-        let reader = BodyReader { body, pull, repository };
+        let reader = BodyReader {
+            body,
+            pull,
+            repository,
+            open,
+        };
         Ok((stat, Box::new(reader)))
     }
 }
@@ -168,10 +178,11 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
         let (repository, client) = self
             .resolve(&query.name, &query.context, RegistryError::ManifestUnknown)
             .await?;
+        let open = self.running.manifest(&repository, &query.reference);
         let request = ManifestRequest {
             repository: repository.clone(),
             client,
-            reference: query.reference,
+            reference: query.reference.clone(),
             head: query.head,
             continues_pull: query.context.continues_pull,
             cache_index: None,
@@ -179,6 +190,7 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
         let result = self.pull.manifest(request).await;
         let result = result.map_err(|refusal| error(&self.pull, refusal, &repository, RegistryError::ManifestUnknown));
         let result = result.and_then(|answer| self.check_recall(&answer.digest).map(|()| answer));
+        let result = result.inspect(|answer| open.found(&query.reference, answer));
         let end = |answer: &ManifestAnswer| HttpEnd::found(answer.notes.source, false);
         self.totals
             .count(&repository.host, result.as_ref().map_or_else(HttpEnd::refused, end));
@@ -258,13 +270,31 @@ struct BodyReader<S: BackendClient> {
     body: Body<S>,
     pull: Arc<Pull<S>>,
     repository: Repository,
+    open: Option<OpenRequest>,
+}
+
+impl<S: BackendClient> BodyReader<S> {
+    async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
+        let Some(open) = &mut self.open else {
+            return self.body.next().await;
+        };
+        let limit = if self.body.is_download() {
+            Limit::Registry
+        } else {
+            Limit::Cache
+        };
+        open.waits_for(limit, self.body.download_of_cache_node());
+        let bytes = self.body.next().await?;
+        open.sent(bytes.as_ref().map_or(0, Bytes::len));
+        Ok(bytes)
+    }
 }
 
 impl<S: BackendClient> BlobReader for BodyReader<S> {
     fn read(mut self: Box<Self>, range: Option<ByteRange>) -> BlobStream {
         self.body.select(range);
         let next = |mut reader: Box<Self>| async move {
-            match reader.body.next().await {
+            match reader.next().await {
                 Ok(bytes) => Ok(bytes.map(|bytes| (bytes, reader))),
                 Err(refusal) => Err(io::Error::other(error(
                     &reader.pull,

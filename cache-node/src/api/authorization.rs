@@ -98,10 +98,18 @@ impl ProxyRoutes {
         if context.client == Client::TlsAnonymous {
             return Err(Refusal::NotAProxy);
         }
-        let (ProxySync { version, pulls, .. }, node) =
-            (read_json(body, SYNC_BYTES_MAX).await?, context.node.as_deref());
+        let (
+            ProxySync {
+                version, pulls, state, ..
+            },
+            node,
+        ) = (read_json(body, SYNC_BYTES_MAX).await?, context.node.as_deref());
         self.pulls.add_from_proxy(node, pulls);
-        Ok(self.recalls.sync(node.unwrap_or_default(), version))
+        let list = self.recalls.newer_than(version.as_ref());
+        self.recalls
+            .proxies
+            .record(node.unwrap_or_default(), version, state, &self.metadata.local());
+        Ok(list)
     }
 
     async fn authorization(&self, reader: &Reader, query: Option<&str>) -> Result<SourceAuthorization, Refusal> {

@@ -1,14 +1,15 @@
-//! The gRPC service for recalls and the history of pulls. [`change`] records recalls, and [`inspect`] says what they
-//! affect.
+//! The gRPC service for recalls, the history of pulls and the states of the proxies. [`change`] records recalls, and
+//! [`inspect`] says what they affect.
 
 mod change;
 mod inspect;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use proto::access::Role;
 use proto::extended::extended_server::Extended;
-use proto::extended::{Document, InspectRecallsRequest, ListPullsRequest, SetRecallsRequest};
+use proto::extended::{Document, InspectRecallsRequest, ListProxiesRequest, ListPullsRequest, SetRecallsRequest};
 use serde::Serialize;
 use tonic::{Request, Response, Status};
 
@@ -72,6 +73,12 @@ impl Extended for ExtendedApi {
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?,
         ))
+    }
+
+    async fn list_proxies(&self, request: Request<ListProxiesRequest>) -> Result<Response<Document>, Status> {
+        let parts = self.parts(&request, &[Role::Controller])?;
+        let nodes = BTreeSet::from_iter(request.into_inner().nodes);
+        Ok(document(&parts.recalls.proxies.states(|node, _| nodes.contains(node))))
     }
 }
 

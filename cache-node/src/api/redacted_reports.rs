@@ -5,12 +5,14 @@
 //! repository, and the status reports neither the refusals of a source nor problems with stored credentials. It does
 //! say why a cloud issues no token, since `kuik status` has no other way to learn that.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use daemon::admin::{AdminError, Parameters};
 use meta::{Visibility, view};
 use oci::{ImageReference, Repository};
+use proto::progress::RunningPull;
 use proto::pulls::{LIMIT_MAX, Pull, PullsReport};
 use proto::report::{ExplainReport, ExtendedNodeStatus, ImagesReport, MissingReport, RemovedImage};
 use raft::MetaHandle;
@@ -22,6 +24,8 @@ use crate::recalls::Recalls;
 
 /// Replaces the name of a private repository.
 const HIDDEN: &str = "(private)";
+/// Maximum number of running pulls in a report, which a view requests every two seconds.
+const RUNNING_PULLS_MAX: usize = 1000;
 
 /// The reports for anonymous clients of the admin port.
 pub(crate) struct RedactedReports {
@@ -131,16 +135,34 @@ impl RedactedReports {
             if let Some((kind @ ("account" | "address"), _)) = pull.client.split_once('/') {
                 pull.client = format!("{kind}/{HIDDEN}");
             }
-            let is_public = |name: &String| {
-                name.parse()
-                    .is_ok_and(|name| self.is_public(&name) && self.read_access.is_open(&name))
-            };
+            let is_public = |name: &String| name.parse().is_ok_and(|name| self.is_named(&name));
             are_public
                 .entry(pull.repository.clone())
                 .or_insert_with_key(is_public)
                 .then_some(pull)
         };
         pulls.report(search, redact).await
+    }
+
+    /// Returns the pulls that the proxies have just reported, the longest first. Where access is enforced, it names only
+    /// images that are known to be public.
+    pub(crate) fn running_pulls(&self) -> Vec<RunningPull> {
+        let states = self.recalls.proxies.states(|_, state| !state.running.is_empty());
+        let mut pulls: Vec<_> = states.into_values().flat_map(|state| state.running).collect();
+        pulls.sort_by_key(|pull| (pull.is_idle, Reverse(pull.running_ms)));
+        pulls.truncate(RUNNING_PULLS_MAX);
+        for pull in &mut pulls {
+            let image = pull.image.parse::<ImageReference>();
+            if self.read_access.is_enforced() && !image.is_ok_and(|image| self.is_named(&image.repository)) {
+                HIDDEN.clone_into(&mut pull.image);
+            }
+        }
+        pulls
+    }
+
+    /// Whether a report about pulls may name the repository.
+    fn is_named(&self, repository: &Repository) -> bool {
+        self.is_public(repository) && self.read_access.is_open(repository)
     }
 
     fn is_public(&self, repository: &Repository) -> bool {

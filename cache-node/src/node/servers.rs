@@ -87,7 +87,7 @@ pub(super) fn start_admin(
         member: member.clone(),
         readiness: readiness.clone(),
     };
-    let [status, images, removals, explain, missing, recalls, pulls] = std::array::from_fn(|_| report.clone());
+    let [status, images, removals, explain, missing, recalls, pulls, running] = std::array::from_fn(|_| report.clone());
     Admin::new(readiness.clone(), metrics)
         .json("/status", move |_| {
             let reports = status.reports();
@@ -115,6 +115,9 @@ pub(super) fn start_admin(
         .json(proto::pulls::REPORT_PATH, move |parameters| {
             let reports = pulls.reports();
             async move { reports?.pulls(&parameters).await }
+        })
+        .json(proto::progress::REPORT_PATH, move |_| {
+            std::future::ready(running.reports().map(|reports| reports.running_pulls()))
         })
         .json("/traffic", {
             let member = member.clone();

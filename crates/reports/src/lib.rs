@@ -15,6 +15,7 @@
 //! | [`traffic`] | hits and saved bytes over time |
 //! | [`sources`] | the source registries |
 //! | [`removals`] | the images that were removed, and why |
+//! | [`running_pulls`] | the pulls that the proxies are serving |
 //! | [`prefetches`] | which Kubernetes nodes have the images of each Prefetch |
 //! | [`monitor`] | all of these for a view that stays open |
 
@@ -37,6 +38,7 @@ pub mod proxy_name;
 pub mod pulls;
 pub mod removals;
 pub mod repositories;
+pub mod running_pulls;
 pub mod sources;
 pub mod status;
 pub mod tags;

@@ -23,6 +23,7 @@ import {
   table,
 } from "../parts.js";
 import { fittedTraffic } from "../period.js";
+import { runningPulls } from "../running_pulls.js";
 import { listAge } from "./images.js";
 import { downloads, STATES, tolerance } from "./nodes.js";
 import { risk } from "./sources.js";
@@ -35,13 +36,14 @@ const [IMAGES_NAMED, SOURCES_NAMED] = [3, 5];
 /** @type {import("../../types.js").View} */
 export async function overview(parameters, pendingStatus) {
   const period = periodOf(parameters);
-  const [status, traffic, list, sources, { recentlyFailed }] = await Promise.all([
+  const [status, traffic, list, sources, { recentlyFailed }, pulls] = await Promise.all([
     pendingStatus,
     period ? get("traffic", { period }) : fittedTraffic(),
     get("images", { only: "attention", grouped: "true", limit: IMAGES_NAMED }),
     // The fitted period has the same requests as the whole day.
     get("sources", { period: period ?? "24h" }),
     fetchOutage(),
+    runningPulls(),
   ]);
   const key = (/** @type {string} */ name, /** @type {string} */ text) => h(`li.${name}`, null, text);
   const content = [
@@ -67,6 +69,7 @@ export async function overview(parameters, pendingStatus) {
     ),
     chartTable(traffic),
     h("div.pair", null, registries(sources), storage(status)),
+    pulls,
     downloads(status),
   ];
   return { title: "Overview", content, isLoading: list.loading };

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use distribution::Source;
 use futures::StreamExt;
 use futures::future::ready;
-use oci::ByteRange;
+use oci::{ByteRange, Digest};
 use tokio::time::{Instant, timeout_at};
 
 use super::Pull;
@@ -105,6 +105,16 @@ impl<S: BackendClient> Body<S> {
         }
     }
 
+    /// Whether the blob was coming from its source registry when the backend responded.
+    pub(crate) fn is_download(&self) -> bool {
+        self.provenance.source == Source::Upstream
+    }
+
+    /// Returns the blob if that download is a cache node's.
+    pub(crate) fn download_of_cache_node(&self) -> Option<&Digest> {
+        (self.is_download() && self.backend != Backend::Upstream).then_some(&self.request.digest)
+    }
+
     /// Returns the next bytes; `None` after the last. After an error the body is over.
     ///
     /// # Errors
@@ -150,7 +160,7 @@ impl<S: BackendClient> Body<S> {
             let waiting_since = Instant::now();
             let frame = self.frame().await?;
             self.silent_for += waiting_since.elapsed();
-            if self.provenance.source == Source::Upstream {
+            if self.is_download() {
                 self.pull.download_turns.wait().await;
             }
             let failure = match frame {

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use reports::ReportError;
+use proto::progress::RunningPull;
 use reports::monitor::{ImageDetails, Monitor, Snapshot};
 use reports::prefetches::Prefetch;
 use reports::sources::{self, Source};
 use reports::status::ClusterStatus;
 use reports::traffic::{self, ClusterTraffic};
+use reports::{ReportError, running_pulls};
 
 use super::controls::Subject;
 
@@ -18,6 +19,7 @@ pub(super) struct Data {
     /// The name of the cluster.
     pub(super) name: String,
     pub(super) status: ClusterStatus,
+    pub(super) running_pulls: Vec<RunningPull>,
     pub(super) traffic: ClusterTraffic,
     pub(super) images: Arc<Snapshot>,
     pub(super) sources: Vec<Source>,
@@ -36,7 +38,9 @@ impl Data {
         };
         let cluster = monitor.cluster();
         let (status, traffic) = (cluster.status(), traffic::fetch(cluster, subject.period));
-        let (status, traffic, images, image) = tokio::try_join!(status, traffic, monitor.images(), image)?;
+        let running_pulls = async { Ok(running_pulls::list(cluster).await) };
+        let (status, traffic, images, image, running_pulls) =
+            tokio::try_join!(status, traffic, monitor.images(), image, running_pulls)?;
         let prefetches = if subject.has_prefetches {
             Some(cluster.prefetches().await)
         } else {
@@ -47,6 +51,7 @@ impl Data {
             prefetches,
             sources: sources::list(&status, &traffic, &images.catalog),
             status,
+            running_pulls,
             traffic,
             images,
             image,

@@ -1,5 +1,6 @@
 //! The first view of `kuik top`: what is at risk, what the cache saves, and what it is doing. Pure.
 
+use proto::progress::RunningPull;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Style, Stylize};
@@ -7,6 +8,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Sparkline};
 use reports::images::{Filter, Query, Sort};
 use reports::monitor::Snapshot;
+use reports::running_pulls::progress;
 use reports::status::{ClusterStatus, object_store_text};
 use reports::text::{count, failure, short_digest, size, source_name, wrap};
 use reports::traffic::{ClusterTraffic, hit_percent};
@@ -48,7 +50,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, data: &Data) {
     let between = width.saturating_sub(start.len() + end.len());
     frame.render_widget(Sparkline::default().data(saved).style(Style::new().cyan()), chart);
     frame.render_widget(Line::from(format!("{start}{legend:─^between$}{end}")).dim(), axis);
-    frame.render_widget(Paragraph::new(activity(&data.status)), rest);
+    frame.render_widget(Paragraph::new(activity(&data.status, &data.running_pulls)), rest);
 }
 
 fn risks(images: &Snapshot, width: usize) -> Vec<Line<'static>> {
@@ -118,8 +120,8 @@ fn savings_line(traffic: &ClusterTraffic) -> Line<'static> {
     ])
 }
 
-/// Returns the lines about disks, the object store, problems and downloads.
-fn activity(status: &ClusterStatus) -> Vec<Line<'static>> {
+/// Returns the lines about disks, the object store, problems, pulls and downloads.
+fn activity(status: &ClusterStatus, pulls: &[RunningPull]) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     let width = status.nodes.iter().map(|node| node.name.len()).max().unwrap_or(0);
     for node in &status.nodes {
@@ -160,6 +162,12 @@ fn activity(status: &ClusterStatus) -> Vec<Line<'static>> {
             .chain(status.warnings.iter().cloned())
             .map(|problem| problem.yellow().into()),
     );
+    for pull in pulls {
+        let bar = gauge(pull.bytes_done, pull.bytes_total.unwrap_or(0));
+        let node = if pull.node.is_empty() { "a client" } else { &pull.node };
+        lines.push(format!("{bar} {node} pulls {}", pull.image).into());
+        lines.push(format!("{:1$} {2}", "", bar.chars().count(), progress(pull)).into());
+    }
     for fill in &status.fills {
         let (node, fill) = (&fill.node, &fill.progress);
         let bar = gauge(fill.bytes_done, fill.bytes_total.unwrap_or(0));

@@ -31,6 +31,7 @@ mod relay;
 mod releases;
 mod resize;
 mod rollouts;
+mod running_pulls;
 mod samples;
 mod scrub;
 mod share;
