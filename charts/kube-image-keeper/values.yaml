@@ -183,6 +183,16 @@ ownImage:
   # -- NodePort, from 30000 to 32767, on which the cache serves kuik's own image and nothing else. New nodes can then pull kuik's image even if its registry is down. 0 disables the port
   nodePort: 0
 
+startupTaint:
+  # -- Removes a taint from each new node once kuik works there, so that the node's first pods pull from the cache. Your node pools must set the taint (docs/guides/new-nodes.md). This allows the controllers to patch nodes
+  enabled: false
+  # -- Key of the taint. The cluster autoscaler recognizes the prefix of the default as that of a startup taint
+  key: startup-taint.cluster-autoscaler.kubernetes.io/kuik
+  # -- Time after the creation of a node at which the taint is removed in any case
+  timeout: 5m
+  # -- Names of the Prefetches whose images a node must have first. Needs `prefetch.enabled`
+  prefetches: []
+
 # -- How pulls reach the cache. `rewrite`: a webhook changes the images of new pods to `localhost:7439/...`. `mirror`: the container runtimes use kuik as a registry mirror, and no pod is changed. `both`: does both, which you need while you switch from one mode to the other (docs/guides/mirror.md)
 mode: rewrite
 

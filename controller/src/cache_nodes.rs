@@ -6,6 +6,7 @@ pub(crate) mod connections;
 pub(crate) mod heartbeat;
 mod image_watch;
 pub(crate) mod offers;
+pub(crate) mod proxy_states;
 pub(crate) mod tag_rules;
 pub(crate) mod zones;
 

@@ -20,10 +20,12 @@ use kube::{Api, Client, Resource};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::config::{Certificates, Config, Install};
+use crate::config::{Certificates, Config, ExtendedConfig, Install};
 use crate::crd::{CachedImage, FINALIZER_CACHED_IMAGE_V1, FINALIZER_REPOSITORY_V1, Repository};
 use crate::kubernetes::events::{Events, Notice};
+use crate::kubernetes::node::{self, Node};
 use crate::kubernetes::pod::Proxies;
+use crate::kubernetes::tainted_node::TaintedNode;
 use crate::pki::secret_names;
 use each::{for_each, release, retry_on_conflict};
 
@@ -33,7 +35,7 @@ pub use warning::warn_before_cleanup;
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// How long to wait for the controllers to stop. They release their lease within seconds, and are killed after ten.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
-/// Timeout for all pods of a large cluster, a few at a time. All steps together take ten seconds less than the two
+/// Timeout for all pods and nodes of a large cluster, a few at a time. All steps together take ten seconds less than the two
 /// minutes of an uninstall hook, because its container needs some time to start.
 const PODS_DEADLINE: Duration = Duration::from_secs(35);
 /// Timeout for all CachedImages, all Repositories, or all secrets.
@@ -92,6 +94,15 @@ impl CleanupReport {
 /// # Errors
 /// [`CleanupError`] if the webhook configuration still exists.
 pub async fn clean_up(client: &Client, config: &Config) -> Result<CleanupReport, CleanupError> {
+    clean_up_extended(client, &config.clone().into()).await
+}
+
+/// Does the same as [`clean_up`], and removes the startup taint from all nodes.
+///
+/// # Errors
+/// As [`clean_up`].
+pub async fn clean_up_extended(client: &Client, config: &ExtendedConfig) -> Result<CleanupReport, CleanupError> {
+    let (taint, config) = (config.startup_taint.key.as_deref(), &config.config);
     let install = &config.install;
     delete_webhooks(&Api::all(client.clone()), install).await?;
     let mut result = CleanupReport::default();
@@ -102,7 +113,11 @@ pub async fn clean_up(client: &Client, config: &Config) -> Result<CleanupReport,
     let proxies = Proxies::of(config);
     let mut needing_proxy = BTreeSet::new();
     let restoring = pods::restore_images(client, &proxies, &mut result, &mut needing_proxy);
-    let restored = in_time(PODS_DEADLINE, restoring).await;
+    let (restored, untainted) = tokio::join!(
+        in_time(PODS_DEADLINE, restoring),
+        in_time(PODS_DEADLINE, untaint_all(client, taint)),
+    );
+    result.step("remove the startup taint from all nodes", untainted);
     result.step("restore the original images of all pods", restored);
     release_all::<CachedImage>(client, FINALIZER_CACHED_IMAGE_V1, &mut result).await;
     release_all::<Repository>(client, FINALIZER_REPOSITORY_V1, &mut result).await;
@@ -213,6 +228,20 @@ async fn stop(deployments: &Api<Deployment>, name: &str) -> Result<(), CleanupEr
         tokio::time::sleep(POLL).await;
     }
     Ok(())
+}
+
+/// Removes the taint from all nodes that it can, and returns the last error.
+async fn untaint_all(client: &Client, key: Option<&str>) -> Result<(), CleanupError> {
+    let Some(key) = key else { return Ok(()) };
+    let nodes: Api<Node> = Api::all_with(client.clone(), &node::resource());
+    let untaint = async |node: Node| match TaintedNode::of(&node, key) {
+        Some(node) => node.untaint(client).await,
+        None => Ok(()),
+    };
+    let mut failure = None;
+    let act = async |node: Node| retry_on_conflict(&nodes, node, untaint).await;
+    for_each(&nodes, act, |_, result| failure = result.err().or(failure.take())).await?;
+    failure.map_or(Ok(()), Err)
 }
 
 /// Removes v1's finalizer from all objects of a kind.

@@ -3,6 +3,7 @@
 //! Every default is defined here, once. An unknown key is an error that names the key and its line.
 
 mod access;
+mod extended;
 mod warnings;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ use serde::Deserialize;
 use crate::image::Image;
 use access::RawAccess;
 pub(crate) use access::RulesFile;
+pub use extended::{ExtendedConfig, StartupTaint};
 
 const ADMIN: &str = "0.0.0.0:8080";
 /// Port of the proxy on every node, as in kube-image-keeper v1.

@@ -41,11 +41,14 @@ mod statefulset;
 mod watches;
 
 pub use self::page::{PageSettings, start_page};
-pub use cleanup::{CleanupError, CleanupReport, clean_up, warn_before_cleanup};
-pub use config::{Architectures, Certificates, Config, ConfigError, Install, NodeAddress, OwnImage, Prefetching};
+pub use cleanup::{CleanupError, CleanupReport, clean_up, clean_up_extended, warn_before_cleanup};
+pub use config::{
+    Architectures, Certificates, Config, ConfigError, ExtendedConfig, Install, NodeAddress, OwnImage, Prefetching,
+    StartupTaint,
+};
 pub use kubernetes::client::{SILENCE_MAX, connect, connect_with};
 pub use kubernetes::lease;
 pub use kubernetes::object_name::{ObjectName, ObjectNameError};
 pub use node_disk::{EXIT_NO_ROOM, prepare_prefetch};
-pub use run::start;
+pub use run::{start, start_extended};
 pub use self_test::{SelfTestError, SelfTestReport, SelfTestTargets, self_test};

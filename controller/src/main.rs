@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
-use controller::{Config, ObjectName, PageSettings, SelfTestTargets, crd};
+use controller::{Config, ExtendedConfig, ObjectName, PageSettings, SelfTestTargets, StartupTaint, crd};
 use daemon::admin::Admin;
 use daemon::listener;
 use daemon::readiness::Readiness;
@@ -28,6 +28,8 @@ struct Arguments {
     /// Secret of the web page's login; a random password is added if it has none
     #[arg(long, value_name = "NAME")]
     login_secret: Option<String>,
+    #[command(flatten)]
+    startup_taint: StartupTaint,
     /// Name of this program's pod
     #[arg(long, env = "POD_NAME", default_value = "controller", hide = true)]
     pod: String,
@@ -49,6 +51,9 @@ enum Command {
         /// If pods need a proxy to restart, only delete the webhook configuration, name the pods, and exit with 3. A second run continues
         #[arg(long)]
         warn_first: bool,
+        /// Key of a taint to remove from all nodes
+        #[arg(long, value_name = "KEY")]
+        startup_taint: Option<String>,
     },
     /// Check the webhook by a dry run, and that proxies and cache nodes are ready, for `helm test`
     SelfTest(SelfTestArguments),
@@ -113,15 +118,21 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match (arguments.command, arguments.config) {
         (Some(Command::Crds { rules }), _) => print_definitions(rules),
-        (Some(Command::Cleanup { config, warn_first }), _) => {
-            daemon::runtime::run_on(THREADS_MAX, clean_up(config, warn_first))
-        }
+        (
+            Some(Command::Cleanup {
+                config,
+                warn_first,
+                startup_taint,
+            }),
+            _,
+        ) => daemon::runtime::run_on(THREADS_MAX, clean_up(config, warn_first, startup_taint)),
         (Some(Command::SelfTest(arguments)), _) => daemon::runtime::run_on(THREADS_MAX, self_test(arguments)),
         (Some(Command::Page(arguments)), _) => daemon::runtime::run_on(THREADS_MAX, serve_page(arguments)),
         (Some(Command::PreparePrefetch { bytes, max_percent }), _) => prepare_prefetch(bytes, max_percent),
-        (None, Some(config)) => {
-            daemon::runtime::run_on(THREADS_MAX, run(config, arguments.login_secret, arguments.pod))
-        }
+        (None, Some(config)) => daemon::runtime::run_on(
+            THREADS_MAX,
+            run(config, arguments.login_secret, arguments.startup_taint, arguments.pod),
+        ),
         (None, None) => unreachable!("clap requires --config without a subcommand"),
     }
 }
@@ -150,7 +161,12 @@ fn prepare_prefetch(bytes: u64, max_percent: u8) -> ExitCode {
     }
 }
 
-async fn run(path: PathBuf, login_secret: Option<String>, pod: String) -> Result<Ended, Failure> {
+async fn run(
+    path: PathBuf,
+    login_secret: Option<String>,
+    startup_taint: StartupTaint,
+    pod: String,
+) -> Result<Ended, Failure> {
     telemetry::init().map_err(Failure::bad_start)?;
     let config = Config {
         login_secret,
@@ -158,7 +174,9 @@ async fn run(path: PathBuf, login_secret: Option<String>, pod: String) -> Result
     };
     let (shutdown, readiness) = start_admin(config.admin)?;
     let client = controller::connect().await.map_err(Failure::failed)?;
-    controller::start(config, client, &identity(&pod), &shutdown, &readiness);
+    let mut config = ExtendedConfig::from(config);
+    config.startup_taint = startup_taint;
+    controller::start_extended(config, client, &identity(&pod), &shutdown, &readiness);
     Ok(shutdown.run(GRACE_DEFAULT).await)
 }
 
@@ -187,7 +205,7 @@ fn start_admin(address: SocketAddr) -> Result<(Shutdown, Readiness), Failure> {
     Ok((shutdown, readiness))
 }
 
-async fn clean_up(path: PathBuf, warn_first: bool) -> Result<Ended, Failure> {
+async fn clean_up(path: PathBuf, warn_first: bool, taint: Option<String>) -> Result<Ended, Failure> {
     telemetry::init().map_err(Failure::bad_start)?;
     let config = Config::load(&path).map_err(Failure::bad_start)?;
     let client = controller::connect().await.map_err(Failure::failed)?;
@@ -198,7 +216,14 @@ async fn clean_up(path: PathBuf, warn_first: bool) -> Result<Ended, Failure> {
             return Err(Failure::ExitCode(3));
         }
     }
-    let cleanup = controller::clean_up(&client, &config).await.map_err(Failure::failed)?;
+    let mut config = ExtendedConfig::from(config);
+    config.startup_taint.key = taint;
+    let cleanup = controller::clean_up_extended(&client, &config)
+        .await
+        .map_err(Failure::failed)?;
+    if let Some(key) = &config.startup_taint.key {
+        println!("from now on, nothing removes the taint {key} from new nodes: take it out of the node pools");
+    }
     for pod in &cleanup.restored {
         println!("pod {pod}: original images restored");
     }

@@ -27,6 +27,7 @@ const PUT_IN_CACHE: &str = "kube_image_keeper_controller_image_put_in_cache_tota
 const REMOVED_FROM_CACHE: &str = "kube_image_keeper_controller_image_removed_from_cache_total";
 const EVENTS_LEFT_OUT: &str = "kube_image_keeper_controller_events_left_out_total";
 const RESTORED: &str = "kube_image_keeper_controller_pods_restored_total";
+const UNTAINTED: &str = "kube_image_keeper_controller_startup_taints_removed_total";
 const PREFETCH_IMAGES: &str = "kube_image_keeper_controller_prefetch_images";
 const PREFETCH_PULLS: &str = "kube_image_keeper_controller_prefetch_pulls_total";
 const PREFETCH_POD_SECONDS: &str = "kube_image_keeper_controller_prefetch_pod_seconds";
@@ -44,6 +45,8 @@ pub(crate) fn started() {
     counter!(PUT_IN_CACHE).absolute(0);
     counter!(REMOVED_FROM_CACHE).absolute(0);
     counter!(RESTORED).absolute(0);
+    counter!(UNTAINTED, "outcome" => "complete").absolute(0);
+    counter!(UNTAINTED, "outcome" => "incomplete").absolute(0);
     counter!(ACTIONS_FAILED).absolute(0);
     counter!(EVENTS_LEFT_OUT).absolute(0);
 }
@@ -103,6 +106,11 @@ pub(crate) fn removed() {
 /// Counts a pod whose original images were restored.
 pub(crate) fn restored() {
     counter!(RESTORED).increment(1);
+}
+
+/// Counts a startup taint that was removed, by whether the node had all that it waited for.
+pub(crate) fn untainted(is_complete: bool) {
+    counter!(UNTAINTED, "outcome" => if is_complete { "complete" } else { "incomplete" }).increment(1);
 }
 
 /// Reports the pairs of a node and an image of all Prefetches, by their state.

@@ -19,6 +19,7 @@ pub(crate) mod prefetch;
 mod repository_spec;
 mod repository_status;
 mod restoring;
+mod startup_taint;
 mod unsettled;
 mod updates;
 mod usage;
@@ -68,6 +69,7 @@ pub(crate) fn plan(state: &State, policy: &Policy, touched: Touched, now: Timest
     let view = View::new(state, policy, touched, now);
     // Node access comes first, because a kubelet waits for it.
     let mut actions: Vec<Action> = node_access::plan(&view).into_iter().collect();
+    actions.extend(startup_taint::plan(&view));
     actions.extend(restoring::plan(&view));
     actions.extend(own_image::plan(&view));
     actions.extend(fallback::plan(&view));

@@ -4,8 +4,11 @@
 
 mod bad_objects;
 pub(crate) mod executor;
+mod older_images;
 mod pending_events;
+mod pod_events;
 mod prefetching;
+mod pull_progress;
 mod removals;
 mod schedule;
 
@@ -25,10 +28,11 @@ use tokio::time::Instant;
 use self::bad_objects::BadObjectReports;
 use self::executor::{ActionError, Executor, Outcome};
 use self::pending_events::PendingEvents;
+use self::pod_events::PodEvents;
 use self::prefetching::Prefetching;
 use self::removals::Removals;
 use self::schedule::Schedule;
-use crate::config::Install;
+use crate::config::{Install, StartupTaint};
 use crate::kubernetes::pod::PodKey;
 use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
@@ -55,6 +59,7 @@ pub(crate) struct Reconciler {
     executor: Executor,
     schedule: Schedule,
     pending_events: PendingEvents,
+    pod_events: PodEvents,
     removals: Removals,
     prefetching: Prefetching,
     /// Time of the last plan that was based on all pods. `None` while the cache nodes do not accept node access.
@@ -101,6 +106,7 @@ impl Reconciler {
             executor,
             schedule: Schedule::new(objects_max),
             pending_events: PendingEvents::default(),
+            pod_events: PodEvents::default(),
             removals: Removals::default(),
             prefetching: Prefetching::default(),
             last_plan: watch::channel(None).0,
@@ -122,6 +128,10 @@ impl Reconciler {
         self.state.prefetches.is_enabled = true;
         self.state.prefetches.is_mirror_mode = !self.policy.rewrites;
         self.prefetching.nodes_at_once = nodes_at_once;
+    }
+
+    pub(crate) fn set_startup_taint(&mut self, settings: StartupTaint) {
+        self.state.startup.settings = settings;
     }
 
     /// Returns a receiver for the images of the bootstrap set with these namespaces.
@@ -209,6 +219,7 @@ impl Reconciler {
             }
             self.removals
                 .observe(&change, &self.state.images, self.policy.proxy_port);
+            self.pod_events.observe(&change, &self.state);
             needs_plan |= self.state.apply(change);
         }
         if has_namespace {

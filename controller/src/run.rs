@@ -14,10 +14,11 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::cache_nodes::heartbeat::{Liveness, send_heartbeats};
-use crate::cache_nodes::{CacheNodes, bootstrap, connections, follow_images, offers, tag_rules, zones};
-use crate::config::{Certificates, Config, RulesFile};
+use crate::cache_nodes::{CacheNodes, bootstrap, connections, follow_images, offers, proxy_states, tag_rules, zones};
+use crate::config::{Certificates, Config, ExtendedConfig, RulesFile};
 use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
+use crate::kubernetes::pod_events;
 use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
 use crate::mirror_reports;
@@ -28,7 +29,7 @@ use crate::reconciler::Reconciler;
 use crate::reconciler::executor::Executor;
 use crate::state::Change;
 use crate::statefulset::{availability, failed_install, lost_volumes, missing_volumes, observed, scale};
-use crate::watches;
+use crate::watches::{self, NodeSettings};
 
 /// Capacity of the channel to the reconciler. When it is full, the watches wait.
 const CHANGES_MAX: usize = 1024;
@@ -38,9 +39,25 @@ pub(crate) const STOP_DEADLINE: Duration = Duration::from_secs(5);
 /// Starts the controller. It is ready while the API server lets it take part in the election, also while another
 /// controller leads.
 pub fn start(config: Config, client: Client, identity: &str, shutdown: &Shutdown, readiness: &Readiness) {
+    start_extended(config.into(), client, identity, shutdown, readiness);
+}
+
+/// Does the same as [`start`], with all settings.
+pub fn start_extended(
+    config: ExtendedConfig,
+    client: Client,
+    identity: &str,
+    shutdown: &Shutdown,
+    readiness: &Readiness,
+) {
     metrics::started();
-    let name = config.install.name("controllers");
-    let election = Election::new(client.clone(), &config.install.namespace, &name, identity);
+    let install = &config.config.install;
+    let election = Election::new(
+        client.clone(),
+        &install.namespace,
+        &install.name("controllers"),
+        identity,
+    );
     let mut election = election.with_gate(readiness.gate("kubernetes"));
     let tasks = shutdown.tasks(Phase::Work);
     let stop = tasks.stop_token();
@@ -68,7 +85,8 @@ pub fn start(config: Config, client: Client, identity: &str, shutdown: &Shutdown
     });
 }
 
-fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: &TaskSet) {
+fn start_work(config: ExtendedConfig, client: Client, server_clock: ServerClock, tasks: &TaskSet) {
+    let ExtendedConfig { config, startup_taint } = config;
     let cache_nodes = start_identity(&config, &client, tasks);
     if let Some(name) = config.login_secret.clone() {
         let secrets = Api::namespaced(client.clone(), &config.install.namespace);
@@ -87,7 +105,10 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
         &client,
         config.watch_lasts,
         Proxies::of(&config),
-        config.prefetch.is_some(),
+        NodeSettings {
+            prefetches: config.prefetch.is_some(),
+            startup_taint: startup_taint.key.clone(),
+        },
         &changes_tx,
         tasks,
     );
@@ -104,9 +125,21 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
         own_image: config.own_image,
         proxy_port: config.proxy_port,
     };
-    let executor = Executor::new(client, cache_nodes.clone(), config.install.clone());
+    let executor = Executor::new(client.clone(), cache_nodes.clone(), config.install.clone());
     let mut reconciler = Reconciler::new(policy, executor, config.reconciles_max, images_with_bad_objects);
     reconciler.server_clock = server_clock;
+    reconciler.set_startup_taint(startup_taint);
+    spawn(
+        tasks,
+        "pod-events",
+        pod_events::keep_writing(client, reconciler.follow_pod_events()),
+    );
+    let asking = proxy_states::keep_asking(
+        cache_nodes.clone(),
+        reconciler.follow_awaited_nodes(),
+        changes_tx.clone(),
+    );
+    spawn(tasks, "proxy-states", asking);
     if let Some(prefetch) = config.prefetch {
         reconciler.enable_prefetching(prefetch.nodes_at_once);
     }

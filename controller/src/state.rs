@@ -19,6 +19,7 @@ mod pods;
 pub(crate) mod prefetch;
 mod proxy_readiness;
 mod repositories;
+mod startup;
 mod store;
 mod tag_rules;
 mod touched;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use proto::access_rules::AccessRules;
+use proto::progress::ProxyStates;
 use proto::v1::{ChangeDesiredRequest, ImageChanges, OfferImagesReply, PlaceRequest};
 
 use crate::crd::{CachedImage, Prefetch, Repository};
@@ -37,6 +39,7 @@ use crate::image::Image;
 use crate::kubernetes::node::{Fingerprint, NodeFacts};
 use crate::kubernetes::pod::{PodFacts, PodKey};
 use crate::kubernetes::prefetch_pod::PrefetchPod;
+use crate::kubernetes::tainted_node::TaintedNode;
 use crate::kubernetes::workload::{Template, WorkloadKey, WorkloadKind};
 
 pub(crate) use acknowledged::Acknowledged;
@@ -81,6 +84,7 @@ pub(crate) struct State {
     /// Objects with a pod template, whether or not they have pods at the moment.
     pub(crate) workloads: Workloads,
     pub(crate) prefetches: prefetch::Prefetches,
+    pub(crate) startup: startup::Startup,
     /// Port of the proxies on every node.
     proxy_port: u16,
     /// The unused images that the cache lets go.
@@ -110,6 +114,10 @@ pub(crate) enum Change {
     /// The next two are only watched if prefetching is on.
     NodeFacts(WatchEvent<String, NodeFacts>),
     PrefetchPod(WatchEvent<String, PrefetchPod>),
+    /// A node with the startup taint.
+    TaintedNode(WatchEvent<String, TaintedNode>),
+    /// The states of the proxies on the nodes that were asked for, once a second.
+    ProxyStates(ProxyStates),
     /// States of images, from the watch of the cache nodes.
     ImageStates(ImageChanges),
     /// The cache nodes have given a new answer to the rules for tags.
@@ -142,6 +150,8 @@ impl Change {
             | Self::NodeTags(_)
             | Self::NodeFacts(_)
             | Self::PrefetchPod(_)
+            | Self::TaintedNode(_)
+            | Self::ProxyStates(_)
             | Self::ImageStates(_)
             | Self::SentRules(_)
             | Self::Mirrors(_)
@@ -176,6 +186,7 @@ impl State {
             opted_out: store::Store::default(),
             workloads: Workloads::default(),
             prefetches: prefetch::Prefetches::default(),
+            startup: startup::Startup::default(),
             proxy_port,
             approvals: Approvals::default(),
             is_clock_wrong: false,
@@ -217,6 +228,11 @@ impl State {
     pub(crate) fn is_private(&self, image: &Image) -> bool {
         self.image_states.get(image).is_some_and(|cached| cached.private)
             || self.access_rules.rule_for(image.repository()).is_some()
+    }
+
+    /// Whether the pods of `namespace` may be told what the cache knows about `image`.
+    pub(crate) fn may_know(&self, namespace: &str, image: &Image) -> bool {
+        !self.is_private(image) || self.has_access(namespace, image.repository())
     }
 
     fn apply_change(&mut self, change: Change) -> bool {
@@ -267,6 +283,8 @@ impl State {
             Change::Prefetch(event) => self.prefetches.apply_object(event, self.proxy_port, touched),
             Change::NodeFacts(event) => return self.prefetches.apply_node(event),
             Change::PrefetchPod(event) => self.prefetches.apply_pod(event, touched),
+            Change::TaintedNode(event) => return self.startup.apply_node(event),
+            Change::ProxyStates(states) => return self.startup.apply_proxies(states),
             Change::CacheUnreachable => self.image_states.is_unreachable = true,
             Change::Image(event) => {
                 let ends_list = matches!(event, WatchEvent::ListEnds);
@@ -339,11 +357,12 @@ impl State {
         self.touched.extend(again);
     }
 
-    /// Records since when pods have waited, for actions that are due only after a while.
+    /// Records since when pods and nodes have waited, for actions that are due only after a while.
     pub(crate) fn observe_pods(&mut self, now: Timestamp) {
         self.proxies.observe(&self.pods, now);
         self.failed_pulls.observe(&self.pods, now);
         self.held_pods.observe(&self.pods, now);
+        self.startup.observe(now);
         if self.prefetches.is_enabled {
             self.prefetches.starting_pods.observe(&self.pods, now);
         }

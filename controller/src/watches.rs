@@ -9,7 +9,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use k8s_openapi::api::core::v1::{Namespace, Node};
+use k8s_openapi::api::core::v1::Namespace;
 use kube::discovery::ApiResource;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event};
@@ -28,6 +28,7 @@ use crate::kubernetes::node::{self, LABEL_OS, NodeFacts};
 use crate::kubernetes::partial::{Ignored, PartialObject};
 use crate::kubernetes::pod::{self, LABEL_COMPONENT, Pod, Proxies, reduce};
 use crate::kubernetes::prefetch_pod::{self, PrefetchPod};
+use crate::kubernetes::tainted_node::TaintedNode;
 use crate::kubernetes::workload::{Workload, WorkloadKind};
 use crate::state::{Change, WatchEvent};
 
@@ -48,13 +49,21 @@ struct WatchSettings {
     may_lack_crd: bool,
 }
 
-/// Watches all kinds of objects until `tasks` stop; each watch is renewed after `renew_after`. `prefetches` says
-/// whether prefetching is on. Returns a receiver for the time of the API server's last response to the pod watch.
+/// The settings that decide what is kept of a node.
+pub(crate) struct NodeSettings {
+    /// Whether prefetching is on.
+    pub(crate) prefetches: bool,
+    /// The key of the startup taint.
+    pub(crate) startup_taint: Option<String>,
+}
+
+/// Watches all kinds of objects until `tasks` stop; each watch is renewed after `renew_after`. Returns a receiver for the
+/// time of the API server's last response to the pod watch.
 pub(crate) fn start(
     client: &Client,
     renew_after: Duration,
     proxies: Proxies,
-    prefetches: bool,
+    of_nodes: NodeSettings,
     changes: &mpsc::Sender<Change>,
     tasks: &TaskSet,
 ) -> watch::Receiver<Option<Instant>> {
@@ -82,11 +91,11 @@ pub(crate) fn start(
     run("watch-images", Box::pin(images));
     let repositories = settings.clone().follow(all::<Repository>(client), repository);
     run("watch-repositories", Box::pin(repositories));
-    let proxy_port = proxies.port;
-    let nodes = Api::all_with(client.clone(), &ApiResource::erase::<Node>(&()));
+    let (proxy_port, prefetches) = (proxies.port, of_nodes.prefetches);
+    let nodes = Api::all_with(client.clone(), &node::resource());
     let nodes = settings
         .clone()
-        .follow(nodes, move |event| node(&event, prefetches, proxy_port));
+        .follow(nodes, move |event| node(&event, &of_nodes, proxy_port));
     run("watch-nodes", Box::pin(nodes));
     // Without prefetching, Prefetches are only told so, and their CRD need not be installed.
     let of_prefetches = WatchSettings {
@@ -188,7 +197,7 @@ fn prefetch_pod(event: Event<prefetch_pod::Pod>) -> Option<Change> {
     watch_event(event, |pod| Some((pod.name_any(), PrefetchPod::of(&pod)?))).map(Change::PrefetchPod)
 }
 
-fn node(event: &Event<node::Node>, prefetches: bool, proxy_port: u16) -> Vec<Change> {
+fn node(event: &Event<node::Node>, settings: &NodeSettings, proxy_port: u16) -> Vec<Change> {
     let borrowed = || match event {
         Event::Init => Event::Init,
         Event::InitApply(node) => Event::InitApply(node),
@@ -215,12 +224,16 @@ fn node(event: &Event<node::Node>, prefetches: bool, proxy_port: u16) -> Vec<Cha
         ))
     };
     let facts = |node: &node::Node| Some((node.name_any(), NodeFacts::of(node)));
-    let facts = prefetches.then(|| watch_event(borrowed(), facts)).flatten();
+    let facts = settings.prefetches.then(|| watch_event(borrowed(), facts)).flatten();
     let tags = |node: &node::Node| Some((node.name_any(), node::tags(node, proxy_port)));
+    let tainted = settings.startup_taint.as_ref();
+    let tainted =
+        tainted.and_then(|key| optional_event(borrowed(), |node| (node.name_any(), TaintedNode::of(node, key))));
     // The tags come before the platforms, whose complete list says that the nodes are known.
     let changes = [
         watch_event(borrowed(), tags).map(Change::NodeTags),
         facts.map(Change::NodeFacts),
+        tainted.map(Change::TaintedNode),
         watch_event(borrowed(), platform).map(Change::Node),
         watch_event(borrowed(), zone).map(Change::NodeZone),
     ];
@@ -233,20 +246,24 @@ fn pod(event: Event<Pod>, proxies: &Proxies) -> Option<Change> {
 
 fn workload(kind: WorkloadKind, event: Event<Workload>, proxy_port: u16) -> Option<Change> {
     let reduce = |object| crate::kubernetes::workload::reduce(kind, object, proxy_port);
-    let watch_event = match event {
+    optional_event(event, reduce).map(|event| Change::Workload(kind, event))
+}
+
+/// Converts an event about a kind of which only some objects are kept. An object without a value counts as deleted.
+fn optional_event<O, K, V>(event: Event<O>, reduce: impl Fn(O) -> (K, Option<V>)) -> Option<WatchEvent<K, V>> {
+    Some(match event {
         Event::Init => WatchEvent::ListBegins,
         Event::InitApply(object) => {
-            let (key, template) = reduce(object);
-            WatchEvent::Listed(key, template?)
+            let (key, value) = reduce(object);
+            WatchEvent::Listed(key, value?)
         }
         Event::InitDone => WatchEvent::ListEnds,
         Event::Apply(object) => match reduce(object) {
-            (key, Some(template)) => WatchEvent::Changed(key, template),
+            (key, Some(value)) => WatchEvent::Changed(key, value),
             (key, None) => WatchEvent::Deleted(key),
         },
         Event::Delete(object) => WatchEvent::Deleted(reduce(object).0),
-    };
-    Some(Change::Workload(kind, watch_event))
+    })
 }
 
 fn watch_event<O, K, V>(event: Event<O>, extract: impl Fn(O) -> Option<(K, V)>) -> Option<WatchEvent<K, V>> {

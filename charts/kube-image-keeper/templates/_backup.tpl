@@ -25,10 +25,7 @@ spec:
   {{- include "kuik.podSecurityContext" $it | nindent 2 }}
   nodeSelector:
     {{- merge dict ($values.registry.nodeSelector | default dict) ($values.global.nodeSelector | default dict) (dict "kubernetes.io/os" "linux") | toYaml | nindent 4 }}
-  {{- with concat ($values.registry.tolerations | default list) ($values.global.tolerations | default list) }}
-  tolerations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- with include "kuik.tolerations" (dict "root" .root "own" $values.registry.tolerations) }}{{ . | nindent 2 }}{{ end }}
   containers:
     - name: backup
       image: {{ include "kuik.image" $it }}

@@ -43,10 +43,7 @@ labels:
 nodeSelector:
   {{- $global := ternary dict (.root.Values.global.nodeSelector | default dict) (eq .component "proxy") }}
   {{- merge dict ($values.nodeSelector | default dict) $global (dict "kubernetes.io/os" "linux") | toYaml | nindent 2 }}
-{{- with concat ($values.tolerations | default list) (.root.Values.global.tolerations | default list) }}
-tolerations:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
+{{- with include "kuik.tolerations" (dict "root" .root "own" $values.tolerations) }}{{ . | nindent 0 }}{{ end }}
 {{- if eq .component "proxy" }}
 affinity:
   {{- include "kuik.proxyAffinity" .root | nindent 2 }}

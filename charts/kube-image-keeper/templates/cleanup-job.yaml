@@ -35,10 +35,7 @@ spec:
       {{- include "kuik.podSecurityContext" $it | nindent 6 }}
       nodeSelector:
         kubernetes.io/os: linux
-      {{- with concat (.Values.controllers.tolerations | default list) (.Values.global.tolerations | default list) }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- with include "kuik.tolerations" (dict "root" . "own" .Values.controllers.tolerations) }}{{ . | nindent 6 }}{{ end }}
       {{- with .Values.controllers.priorityClassName }}
       priorityClassName: {{ . }}
       {{- end }}
@@ -52,6 +49,9 @@ spec:
             - /etc/kuik/config/controller.toml
             {{- if $warnsFirst }}
             - --warn-first
+            {{- end }}
+            {{- with include "kuik.startupTaint" . | fromJson }}
+            - --startup-taint={{ .key }}
             {{- end }}
           {{- include "kuik.env" $it | nindent 10 }}
           {{- include "kuik.securityContext" $it | nindent 10 }}

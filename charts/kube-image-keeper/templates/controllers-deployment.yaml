@@ -40,6 +40,13 @@ spec:
             {{- if include "kuik.generatesPassword" . }}
             - --login-secret={{ include "kuik.loginSecret" . }}
             {{- end }}
+            {{- with include "kuik.startupTaint" . | fromJson }}
+            - --startup-taint={{ .key }}
+            - --startup-timeout={{ .timeout }}
+            {{- range .prefetches }}
+            - {{ printf "--startup-prefetch=%s" . | quote }}
+            {{- end }}
+            {{- end }}
             {{- with include "kuik.args" $it }}{{ . | nindent 12 }}{{ end }}
           {{- include "kuik.env" $it | nindent 10 }}
           ports:

@@ -26,10 +26,7 @@ template:
     automountServiceAccountToken: false
     enableServiceLinks: false
     priorityClassName: {{ $prefetch.priorityClassName | default (printf "%s-low" $name) }}
-    {{- with concat ($prefetch.tolerations | default list) (.Values.global.tolerations | default list) }}
-    tolerations:
-      {{- toYaml . | nindent 6 }}
-    {{- end }}
+    {{- with include "kuik.tolerations" (dict "root" . "own" $prefetch.tolerations) }}{{ . | nindent 4 }}{{ end }}
     {{- with include "kuik.imagePullSecrets" $controllers }}{{ . | nindent 4 }}{{ end }}
     {{- include "kuik.podSecurityContext" $it | nindent 4 }}
     containers:

@@ -31,10 +31,10 @@ rules:
   - apiGroups: [batch]
     resources: [cronjobs, jobs]
     verbs: [list, watch]
-  {{- /* The nodes' architectures, and for Prefetches their labels and images. */}}
+  {{- /* The nodes' architectures, and for Prefetches their labels and images. Only the startup taint needs more. */}}
   - apiGroups: [""]
     resources: [nodes]
-    verbs: [list, watch]
+    verbs: [list, watch{{ if include "kuik.startupTaint" . | fromJson }}, get, patch{{ end }}]
   {{- /* The namespaces that have opted out with a label. */}}
   - apiGroups: [""]
     resources: [namespaces]
@@ -46,6 +46,10 @@ rules:
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [get, create, patch]
+  {{- /* Only this group lets the message of an event change. */}}
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create, patch]
   - apiGroups: [kuik.enix.io]
     resources: [cachedimages, repositories]
     verbs: [get, list, watch, create, patch]

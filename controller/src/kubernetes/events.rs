@@ -6,18 +6,22 @@
 //!
 //! kube's `Recorder` is not used, because it counts events with the same reason as one and keeps the first message: a
 //! new digest or a new error would not be shown.
+//!
+//! An event whose message changes is [replaced](Events::replace) instead.
 
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{Event as CoreEvent, ObjectReference};
 use k8s_openapi::api::events::v1::{Event, EventSeries};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, Time};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use proto::object_names::hex;
 use ring::digest::{Context, SHA256};
 use serde_json::json;
+
+use super::FIELD_MANAGER;
 
 /// Reporting controller of all events.
 const REPORTER: &str = "kuik-controller";
@@ -70,12 +74,23 @@ impl Events {
 
     /// Writes an event about an object. A failure is only logged, never retried.
     pub(crate) async fn write(&self, about: &ObjectReference, action: &str, notice: &Notice) {
-        let result = tokio::time::timeout(DEADLINE, self.try_write(about, action, notice)).await;
-        match result {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(%error, reason = notice.reason, "event write failed"),
-            Err(_elapsed) => tracing::debug!(reason = notice.reason, "event write timed out"),
-        }
+        attempt(notice, self.try_write(about, action, notice)).await;
+    }
+
+    /// Creates or updates the object's event with this reason and `subject`, in one request. It uses the core API, because
+    /// `events.k8s.io` does not let a message change.
+    pub(crate) async fn replace(&self, about: &ObjectReference, subject: &str, notice: &Notice, at: Timestamp) {
+        let namespace = about.namespace.as_deref().unwrap_or(NAMESPACE_OF_CLUSTER);
+        let name = event_name(about, &[notice.reason, subject]);
+        let event = json!({
+            "apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": namespace},
+            "involvedObject": about, "source": {"component": REPORTER}, "reportingComponent": REPORTER,
+            "type": kind(notice), "reason": notice.reason, "message": cut(&notice.text, NOTE_BYTES_MAX),
+            "count": 1, "firstTimestamp": Time(at), "lastTimestamp": Time(at),
+        });
+        let events: Api<CoreEvent> = Api::namespaced(self.client.clone(), namespace);
+        let (parameters, patch) = (PatchParams::apply(FIELD_MANAGER).force(), Patch::Apply(event));
+        attempt(notice, events.patch(&name, &parameters, &patch)).await;
     }
 
     async fn try_write(&self, about: &ObjectReference, action: &str, notice: &Notice) -> Result<(), kube::Error> {
@@ -88,6 +103,14 @@ impl Events {
             }
             created => created.map(drop),
         }
+    }
+}
+
+async fn attempt<T>(notice: &Notice, write: impl Future<Output = Result<T, kube::Error>>) {
+    match tokio::time::timeout(DEADLINE, write).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => tracing::debug!(%error, reason = notice.reason, "event write failed"),
+        Err(_elapsed) => tracing::debug!(reason = notice.reason, "event write timed out"),
     }
 }
 
@@ -111,7 +134,7 @@ fn event(about: &ObjectReference, action: &str, notice: &Notice, now: Timestamp)
     let namespace = about.namespace.as_deref().unwrap_or(NAMESPACE_OF_CLUSTER);
     Event {
         metadata: ObjectMeta {
-            name: Some(event_name(about, action, notice)),
+            name: Some(event_name(about, &[action, kind(notice), notice.reason, &notice.text])),
             namespace: Some(namespace.to_owned()),
             ..ObjectMeta::default()
         },
@@ -127,10 +150,10 @@ fn event(about: &ObjectReference, action: &str, notice: &Notice, now: Timestamp)
     }
 }
 
-fn event_name(about: &ObjectReference, action: &str, notice: &Notice) -> String {
+fn event_name(about: &ObjectReference, identity: &[&str]) -> String {
     let mut hash = Context::new(&SHA256);
     let uid = about.uid.as_deref().unwrap_or_default();
-    for part in [uid, action, kind(notice), notice.reason, &notice.text] {
+    for part in [uid].iter().chain(identity) {
         hash.update(part.as_bytes());
         hash.update(b"\n");
     }
@@ -216,7 +239,12 @@ mod tests {
     }
 
     fn named(name: &str, text: &str) -> String {
-        event_name(&about(name), "Caching", &Notice::normal("Serving", text))
+        name_of(name, &Notice::normal("Serving", text))
+    }
+
+    fn name_of(name: &str, notice: &Notice) -> String {
+        let event = event(&about(name), "Caching", notice, Timestamp::UNIX_EPOCH);
+        event.metadata.name.unwrap()
     }
 
     #[test]
@@ -225,12 +253,8 @@ mod tests {
         let others = [
             named("nginx", "serves sha256:b"),
             named("redis", "serves sha256:a"),
-            event_name(
-                &about("nginx"),
-                "Caching",
-                &Notice::warning("Serving", "serves sha256:a"),
-            ),
-            event_name(&about("nginx"), "Caching", &Notice::normal("Cached", "serves sha256:a")),
+            name_of("nginx", &Notice::warning("Serving", "serves sha256:a")),
+            name_of("nginx", &Notice::normal("Cached", "serves sha256:a")),
         ];
         for other in others {
             assert_ne!(other, named("nginx", "serves sha256:a"));

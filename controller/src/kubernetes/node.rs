@@ -3,7 +3,9 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Taint;
 use kube::ResourceExt;
+use kube::discovery::ApiResource;
 use oci::rewritten::{Origin, name_end};
 use serde::Deserialize;
 
@@ -23,15 +25,15 @@ const DRAIN_TAINTS: [&str; 2] = ["karpenter.sh/disrupted", "ToBeDeletedByCluster
 
 pub(crate) type Node = PartialObject<Spec, Status>;
 
+/// Returns the API resource of nodes.
+pub(crate) fn resource() -> ApiResource {
+    ApiResource::erase::<k8s_openapi::api::core::v1::Node>(&())
+}
+
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Spec {
     unschedulable: Option<bool>,
-    taints: Option<Vec<Taint>>,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-struct Taint {
-    key: String,
+    pub(super) taints: Option<Vec<Taint>>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]

@@ -5,8 +5,10 @@ pub(super) mod object;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::ObjectReference;
 use kube::discovery::ApiResource;
 use oci::rewritten::{Origin, name_end};
 use proto::mirror::ANNOTATION_ADMIN_PORT;
@@ -43,6 +45,18 @@ impl PodKey {
             namespace: namespace.into(),
             name: name.into(),
         }))
+    }
+
+    /// Returns the reference to the pod for its events.
+    pub(crate) fn reference(&self, uid: &str) -> ObjectReference {
+        ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Pod".to_owned()),
+            namespace: Some(self.namespace.to_string()),
+            name: Some(self.name.to_string()),
+            uid: Some(uid.to_owned()),
+            ..ObjectReference::default()
+        }
     }
 }
 
@@ -149,6 +163,21 @@ pub(crate) struct PodImage {
     pub(crate) is_recalled: bool,
     /// Whether the container has `imagePullPolicy: Always`.
     pub(crate) is_always_pulled: bool,
+    /// The image that the container got; `None` until it has started.
+    pub(crate) image_id: Option<ShortDigest>,
+}
+
+/// The first 32 bits of a digest. They distinguish the images of a tag, and fit into the padding of a [`PodImage`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ShortDigest(NonZeroU32);
+
+impl ShortDigest {
+    /// Reads a digest, or a name that ends with one.
+    pub(crate) fn of(text: &str) -> Option<Self> {
+        let (_, hex) = text.rsplit_once(':')?;
+        let bits = u32::from_str_radix(hex.get(..8)?, 16).ok()?;
+        Some(Self(NonZeroU32::new(bits).unwrap_or(NonZeroU32::MIN)))
+    }
 }
 
 /// An image as a pod names it.
@@ -200,6 +229,7 @@ impl PodImage {
             has_bad_signature: false,
             is_recalled: false,
             is_always_pulled: false,
+            image_id: None,
         }
     }
 }
@@ -332,12 +362,14 @@ fn images(pod: &Pod, proxy_port: u16) -> Vec<PodImage> {
     let init_statuses = statuses(|status| &status.init_container_statuses);
     let main_statuses = statuses(|status| &status.container_statuses);
     let image = |field, name: &str, written: &str| image(pod, field, name, written, proxy_port);
-    let container = |field, container: &Container, statuses| {
+    let container = |field, container: &Container, statuses: &[ContainerStatus]| {
         let image = image(field, &container.name, container.image.as_deref()?);
         let waiting = waiting_for(pod, &container.name, statuses);
         let failure = || failure_texts(&container.name, statuses);
+        let status = statuses.iter().find(|status| status.name == container.name);
         Some(PodImage {
             waiting,
+            image_id: status.and_then(|status| ShortDigest::of(&status.image_id)),
             has_bad_signature: failure().any(|text| text.contains("SignatureValidationFailed")),
             is_recalled: failure().any(|text| proto::reason::Reason::Recalled.is_in(text)),
             is_always_pulled: container.pull_policy.as_deref() == Some("Always"),

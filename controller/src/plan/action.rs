@@ -11,6 +11,7 @@ use crate::crd::{CachedImageStatus, PrefetchStatus, RepositoryStatus};
 use crate::kubernetes::events::Notice;
 use crate::kubernetes::pod::{PodImage, PodKey};
 use crate::kubernetes::prefetch_pod::Task;
+use crate::kubernetes::tainted_node::TaintedNode;
 use crate::state::{GrantKey, SecretName};
 
 /// Timeout of an action. Every call within an action has its own, shorter timeout.
@@ -96,6 +97,11 @@ pub(crate) enum Action {
     Update {
         name: String,
         images: Vec<String>,
+    },
+    /// Removes the startup taint from a node.
+    Untaint {
+        node: Box<TaintedNode>,
+        notice: Notice,
     },
     /// Restores the original images of a pod.
     Restore(Restoration),
@@ -229,6 +235,7 @@ pub(crate) enum ActionKey {
     GrantList,
     Grant(GrantKey),
     NodeAccess,
+    Node(String),
     Pod(PodKey),
     /// Separate from `Pod`, so that the backoff after a declined fallback does not delay a restoration.
     Fallback(PodKey),
@@ -269,6 +276,7 @@ impl Action {
             Self::Restore(Restoration { pod, .. })
             | Self::ReleasePod { pod, .. }
             | Self::PullOwnImage(OwnImagePull { pod, .. }) => ActionKey::Pod(pod.clone()),
+            Self::Untaint { node, .. } => ActionKey::Node(node.name.clone()),
             Self::FallBack(fallback) => ActionKey::Fallback(fallback.pod.clone()),
             Self::Prefetch(PrefetchAction::CreatePods(_)) => ActionKey::NewPrefetchPods,
             Self::Prefetch(PrefetchAction::DeletePod { name, .. }) => ActionKey::PrefetchPod(name.clone()),

@@ -3,6 +3,7 @@
 //! This plan visits every pair of a node and an image, so the reconciler makes it less often than other plans. Only
 //! [`deletions`] is part of every plan: a starting pod may wait for it.
 
+mod awaited;
 mod lack;
 mod pods;
 mod status;
@@ -15,6 +16,7 @@ use self::lack::{NodeView, PrefetchView};
 use super::action::{Action, PrefetchAction};
 use crate::state::State;
 
+pub(super) use awaited::Awaited;
 pub(super) use pods::deletions;
 pub(crate) use survey::Pairs;
 

@@ -51,6 +51,7 @@ fn add(action: &Action, view: &View<'_>, unsettled: &mut Touched) {
         Action::Grant { key, .. } | Action::Revoke { key } => _ = unsettled.grants.insert(key.clone()),
         // Every plan covers these pods anyway, and recording the list of grants touches all parts.
         Action::ListGrants { .. }
+        | Action::Untaint { .. }
         | Action::Restore(_)
         | Action::FallBack(_)
         | Action::ReleasePod { .. }

@@ -178,6 +178,13 @@ impl Executor {
                 self.events.write(&about, EVENT_ACTION, &notice).await;
                 Ok(Outcome::Done)
             }
+            Action::Untaint { node, notice } => {
+                node.untaint(&self.client).await?;
+                metrics::untainted(!notice.warning);
+                tracing::info!(node = node.name, outcome = notice.text, "startup taint removed");
+                self.events.write(&node.reference(), "Untainting", &notice).await;
+                Ok(Outcome::Done)
+            }
             Action::Restore(restoration) => self.restore(&restoration).await,
             Action::FallBack(fallback) => self.fall_back(fallback).await,
             Action::PullOwnImage(pull) => self.pull_own_image(&pull).await,

@@ -23,7 +23,7 @@ const GRANTS_MAX: usize = 4;
 /// Maximum number of Repositories and images that are checked at their source registries concurrently. These checks may
 /// also wait for slow registries.
 const UPDATES_MAX: usize = 4;
-/// Maximum number of pods changed concurrently. If all proxies are down, the API server must not be flooded.
+/// Maximum number of pods and nodes changed concurrently. If all proxies are down, the API server must not be flooded.
 const PODS_MAX: usize = 4;
 /// Maximum number of events written concurrently.
 const EVENTS_MAX: usize = 2;
@@ -194,7 +194,7 @@ fn lane(key: &ActionKey) -> Lane {
         ActionKey::Desired | ActionKey::NodeAccess | ActionKey::GrantList => Lane::Urgent,
         ActionKey::Grant(_) => Lane::Grants,
         ActionKey::Update(_) | ActionKey::ForceUpdate(_) => Lane::Updates,
-        ActionKey::Pod(_) | ActionKey::Fallback(_) | ActionKey::PrefetchPod(_) => Lane::Pods,
+        ActionKey::Node(_) | ActionKey::Pod(_) | ActionKey::Fallback(_) | ActionKey::PrefetchPod(_) => Lane::Pods,
         ActionKey::NewPrefetchPods | ActionKey::PrefetchStatus(_) => Lane::Prefetches,
         ActionKey::PrefetchRefresh(_) => Lane::PrefetchRefreshes,
         ActionKey::Image(_) | ActionKey::ImageStatus(_) | ActionKey::Repository(_) | ActionKey::RepositoryStatus(_) => {

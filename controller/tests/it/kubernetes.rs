@@ -3,6 +3,7 @@
 mod cache_nodes;
 mod objects;
 mod pods;
+mod progress;
 mod settings;
 mod silence;
 mod support;

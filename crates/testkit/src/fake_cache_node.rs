@@ -1,4 +1,4 @@
-//! A fake cache node with only the `Control` service. It records requests, and responds as the test sets.
+//! A fake cache node with only the services of the controller. It records requests, and responds as the test sets.
 //!
 //! [`FakeCacheNode::start`] serves it on a port. [`FakeCacheNode::channel`] connects without a network, so that a test
 //! can pause the clock.
@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use proto::extended::extended_server::ExtendedServer;
+use proto::progress::ProxyState;
 use proto::v1::control_server::ControlServer;
 use proto::v1::{
     AdmitRequest, BadCopies, GrantInfo, GrantRequest, ImageState, ListNodesReply, ListedNode, Placement, SetSizeRequest,
@@ -83,6 +85,7 @@ pub struct FakeCacheNode {
 }
 
 type Observer = Box<dyn Fn(&Placement) + Send>;
+type ProxyStateOf = Box<dyn Fn(&str) -> Option<ProxyState> + Send>;
 
 #[derive(Default)]
 struct State {
@@ -98,6 +101,7 @@ struct State {
     changes: Option<broadcast::Sender<ImageState>>,
     state_of_desired: Option<fn(&str) -> ImageState>,
     on_placement: Option<Observer>,
+    state_of_proxies: Option<ProxyStateOf>,
 }
 
 impl FakeCacheNode {
@@ -122,7 +126,9 @@ impl FakeCacheNode {
             address: Some(listener.local_addr().unwrap()),
             ..Self::default()
         };
-        let router = server.add_service(ControlServer::new(node.clone()));
+        let router = server
+            .add_service(ControlServer::new(node.clone()))
+            .add_service(ExtendedServer::new(node.clone()));
         tokio::spawn(router.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
         node
     }
@@ -262,6 +268,11 @@ impl FakeCacheNode {
     /// Gives each image this state as soon as it is desired, until it is dropped.
     pub fn set_state_of_desired(&self, state_of: fn(&str) -> ImageState) {
         self.state().state_of_desired = Some(state_of);
+    }
+
+    /// Sets what the proxy of each Kubernetes node has reported.
+    pub fn set_state_of_proxies(&self, state_of: impl Fn(&str) -> Option<ProxyState> + Send + 'static) {
+        self.state().state_of_proxies = Some(Box::new(state_of));
     }
 
     /// Returns the state of an image.

@@ -111,6 +111,7 @@ spec:
   {{- include "kuik.podSecurityContext" $it | nindent 2 }}
   nodeSelector:
     kubernetes.io/os: linux
+  {{- with include "kuik.tolerations" (dict "root" .) }}{{ . | nindent 2 }}{{ end }}
   containers:
     - name: test
       image: {{ include "kuik.image" $it }}

@@ -113,7 +113,9 @@ pub(super) fn tasks(views: &[(&PrefetchView<'_>, usize)], nodes: &[NodeView<'_>]
         let Some((n_pods, _, view, nodes)) = queues.iter_mut().min_by_key(|(n_pods, ..)| *n_pods) else {
             break;
         };
-        let mut candidates = nodes.filter(|node| view.selects(node) && !taken.contains(node.name));
+        let is_deferred = |node: &NodeView<'_>| view.state.defers_prefetch(node.name, &view.wanted.name);
+        let mut candidates =
+            nodes.filter(|node| view.selects(node) && !taken.contains(node.name) && !is_deferred(node));
         if let Some((node, task)) = candidates.find_map(|node| Some((node.name, task(view, node)?))) {
             *n_pods += 1;
             taken.insert(node);

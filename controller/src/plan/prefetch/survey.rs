@@ -131,7 +131,7 @@ impl Pairs {
     }
 }
 
-fn message(view: &PrefetchView<'_>, lack: Lack<'_>) -> String {
+pub(super) fn message(view: &PrefetchView<'_>, lack: Lack<'_>) -> String {
     match lack {
         Lack::Because(_, message) => message.to_owned(),
         Lack::GivesWayTo(pod) => format!("the pod {pod} is starting on the node"),

@@ -4,6 +4,7 @@ mod failures;
 mod knowledge;
 mod mirror_mode;
 mod pace;
+mod startup_taint;
 mod world;
 
 use serde_json::json;

@@ -9,7 +9,7 @@ use kube::api::Patch;
 use proto::pod::{ANNOTATION_FALLBACK, ANNOTATION_RESTORED, LABEL_FALLBACK_TRIAL, original_image_key};
 use serde_json::{Value, json};
 
-use super::pods::{as_controller, reference, spec_of};
+use super::pods::{as_controller, spec_of};
 use super::{ActionError, Executor, Outcome};
 use crate::kubernetes::events::Notice;
 use crate::plan::action::{Fallback, RestoredImage};
@@ -27,7 +27,7 @@ impl Executor {
         for (_, original) in &fallback.images {
             tracing::info!(pod = %fallback.pod, image = original, "pod falls back to the cache");
             let text = format!("pulling from the cache: {}", reason(original));
-            let pod = reference(&fallback.pod, &fallback.uid);
+            let pod = fallback.pod.reference(&fallback.uid);
             let notice = Notice::warning("FellBackToCache", text);
             self.events.write(&pod, "Rewriting", &notice).await;
         }

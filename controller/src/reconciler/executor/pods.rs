@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ObjectReference, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use proto::pod::{ANNOTATION_RESTORED, ANNOTATION_REWRITE_IMAGES, ImageField};
@@ -25,7 +25,7 @@ impl Executor {
         tracing::info!(pod = %restoration.pod, reason = restoration.reason, "original images restored");
         let text = format!("the pod no longer uses the cache: {}", restoration.reason);
         let notice = Notice::warning("OriginalImageRestored", text);
-        let pod = reference(&restoration.pod, &restoration.uid);
+        let pod = restoration.pod.reference(&restoration.uid);
         self.events.write(&pod, "Restoring", &notice).await;
         Ok(Outcome::Done)
     }
@@ -66,18 +66,6 @@ pub(super) fn as_controller() -> PatchParams {
     PatchParams {
         field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
-    }
-}
-
-/// Returns the reference to a pod for its events.
-pub(super) fn reference(pod: &PodKey, uid: &str) -> ObjectReference {
-    ObjectReference {
-        api_version: Some("v1".to_owned()),
-        kind: Some("Pod".to_owned()),
-        namespace: Some(pod.namespace.to_string()),
-        name: Some(pod.name.to_string()),
-        uid: Some(uid.to_owned()),
-        ..ObjectReference::default()
     }
 }
 

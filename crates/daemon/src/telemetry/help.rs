@@ -8,6 +8,10 @@ pub fn help_texts() -> impl Iterator<Item = (&'static str, &'static str)> {
 /// New metrics belong here, because the length of [`HELP`] is part of its released type.
 const MORE_HELP: &[(&str, &str)] = &[
     (
+        "kube_image_keeper_controller_startup_taints_removed_total",
+        "Startup taints that were removed from new nodes; the outcome is incomplete if a node did not get all that it waited for",
+    ),
+    (
         "kube_image_keeper_node_share_certificate_not_after_timestamp",
         "Expiry of the certificate that the shared port uses, in seconds since 1970",
     ),

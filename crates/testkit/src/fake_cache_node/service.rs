@@ -1,6 +1,9 @@
 //! The responses of the fake cache node.
 
 use futures::stream::{self, BoxStream, StreamExt};
+use proto::extended::extended_server::Extended;
+use proto::extended::{Document, ListProxiesRequest};
+use proto::progress::ProxyStates;
 use proto::v1::control_server::Control;
 use proto::v1::{
     Admission, AdmitReply, AdmitRequest, ChangeDesiredReply, ChangeDesiredRequest, GetTagRulesRequest, GrantOutcome,
@@ -19,6 +22,17 @@ use super::{Behaviour, CHANGES_MAX, FakeCacheNode, WHY_NOT_READY};
 const GRANTS_PER_PAGE: usize = 1000;
 
 type Reply<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Extended for FakeCacheNode {
+    async fn list_proxies(&self, request: Request<ListProxiesRequest>) -> Reply<Document> {
+        let (nodes, state) = (request.into_inner().nodes.into_iter(), self.state());
+        let states = nodes.filter_map(|node| Some((node.clone(), state.state_of_proxies.as_ref()?(&node)?)));
+        let mut document = Document::default();
+        document.json = serde_json::to_string(&states.collect::<ProxyStates>()).unwrap();
+        Ok(Response::new(document))
+    }
+}
 
 #[tonic::async_trait]
 impl Control for FakeCacheNode {

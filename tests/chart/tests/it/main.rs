@@ -28,6 +28,7 @@ mod rollout;
 mod schemas;
 mod share;
 mod sources;
+mod startup_taint;
 mod storage;
 mod webhook;
 

@@ -31,7 +31,7 @@ struct Objects {
 pub(super) struct World {
     pub(super) state: State,
     objects: Objects,
-    now: Timestamp,
+    pub(super) now: Timestamp,
     pub(super) nodes_at_once: usize,
     /// Whether the controller acts only in [`World::plan_once`].
     pub(super) is_stepped: bool,

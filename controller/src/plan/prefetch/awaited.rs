@@ -1,0 +1,60 @@
+//! Says whether a node has the images of the Prefetches that hold the startup taint.
+
+use jiff::Timestamp;
+
+use super::lack::{NodeView, PrefetchView};
+use super::survey::message;
+use crate::state::State;
+
+pub(in crate::plan) struct Awaited<'a> {
+    /// The named Prefetches that are carried out; `None` while they are unknown.
+    views: Option<Vec<PrefetchView<'a>>>,
+    names: &'a [String],
+    nodes: Vec<NodeView<'a>>,
+}
+
+impl<'a> Awaited<'a> {
+    pub(in crate::plan) fn new(state: &'a State, now: Timestamp) -> Self {
+        let names = &state.startup.settings.prefetches;
+        let is_needed = state.prefetches.is_enabled && !names.is_empty();
+        let wanted = if is_needed {
+            state.prefetches.wanted()
+        } else {
+            Some(&[][..])
+        };
+        let views = wanted.map(|wanted| {
+            let all = wanted.iter().enumerate();
+            let named = all.filter(|(_, wanted)| names.contains(&wanted.name) && !wanted.settings.is_paused);
+            named
+                .filter_map(|wanted| PrefetchView::new(state, wanted, now))
+                .collect()
+        });
+        let nodes = if is_needed { NodeView::all(state) } else { Vec::new() };
+        Self { views, names, nodes }
+    }
+
+    /// Returns which image the node still lacks, and why.
+    pub(in crate::plan) fn problem(&self, node: &str) -> Option<String> {
+        let Some(views) = &self.views else {
+            return Some("the controller does not know the state of the Prefetches yet".to_owned());
+        };
+        let node = &self.nodes[self.nodes.binary_search_by(|view| view.name.cmp(node)).ok()?];
+        views.iter().filter(|view| view.selects(node)).find_map(|view| {
+            let (image, lack) = view
+                .images
+                .iter()
+                .find_map(|image| Some((image, view.lack(node, image)?)))?;
+            let (image, prefetch, why) = (&image.wanted.written, &view.wanted.name, message(view, lack));
+            Some(format!("the node lacks {image} of the Prefetch {prefetch}: {why}"))
+        })
+    }
+
+    /// Returns the end of a sentence about the named Prefetches that no node waits for, or an empty text.
+    pub(in crate::plan) fn remark(&self) -> String {
+        let is_awaited = |name: &String| self.views.iter().flatten().any(|view| view.wanted.name == *name);
+        let others = self.names.iter().filter(|name| !is_awaited(name));
+        others
+            .map(|name| format!("; the Prefetch {name} is missing, paused or invalid"))
+            .collect()
+    }
+}
