@@ -9,6 +9,7 @@ mod churn;
 mod objects;
 mod prefetches;
 mod store;
+mod waiting_pods;
 
 use std::path::Path;
 use std::process::Command;
@@ -52,6 +53,9 @@ pub(crate) struct Size {
     /// Number of Prefetches, each with five images for all nodes
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) prefetches: u32,
+    /// Number of pods that wait for an image in one of the measurements
+    #[arg(long, default_value_t = 5000)]
+    pub(crate) waiting_pods: u32,
     /// Number of pods that end per second; as many start
     #[arg(long, default_value_t = 10.0)]
     pub(crate) pods_per_second: f64,
@@ -85,6 +89,8 @@ pub(crate) struct Period {
     mebibytes_max: f64,
     /// Number of writes to the API server.
     writes: u64,
+    /// The most writes within one second.
+    writes_per_second_max: u64,
     /// Number of nodes that got their first pod with images of a private repository.
     placements: usize,
     p50_milliseconds: u32,
@@ -99,6 +105,8 @@ pub(crate) struct Figures {
     start: Period,
     /// While pods start and end.
     steady: Period,
+    /// While pods start and end, and many more wait for their images.
+    waiting: Period,
     /// While pods start and end, and the nodes pull for new Prefetches.
     prefetch: Period,
     /// The same after a relist of all pods.
@@ -136,6 +144,9 @@ async fn measure(size: Size) -> Result<Figures> {
         eprintln!("measuring while pods start and end");
         let churning = async {
             let steady = meter.measure(Duration::from_secs(size.seconds)).await?;
+            eprintln!("measuring while pods wait for their images");
+            let waiting =
+                waiting_pods::during(size, &server, &node, meter.measure(Duration::from_secs(size.seconds))).await?;
             eprintln!("measuring while nodes prefetch");
             let prefetching = async {
                 let prefetch = meter.measure(Duration::from_secs(size.seconds)).await?;
@@ -143,6 +154,7 @@ async fn measure(size: Size) -> Result<Figures> {
                 server.collection("pods").compact();
                 Ok::<_, anyhow::Error>((
                     steady,
+                    waiting,
                     prefetch,
                     meter.measure(Duration::from_secs(size.seconds)).await?,
                 ))
@@ -152,7 +164,7 @@ async fn measure(size: Size) -> Result<Figures> {
                 () = prefetches::run(size, &server) => bail!("the kubelets ended"),
             }
         };
-        let (steady, prefetch, relist) = tokio::select! {
+        let (steady, waiting, prefetch, relist) = tokio::select! {
             measured = churning => measured?,
             () = churn.run() => bail!("the churn ended"),
         };
@@ -166,6 +178,7 @@ async fn measure(size: Size) -> Result<Figures> {
             size,
             start,
             steady,
+            waiting,
             prefetch,
             relist,
             prefetched,
@@ -254,12 +267,14 @@ impl Meter<'_> {
             cpu_seconds: cpu_seconds(self.controller.pid())?,
             bytes_max: 0,
             writes: self.server.writes(),
+            samples_of_writes: Vec::new(),
         })
     }
 
     async fn sample(&mut self, sampling: &mut Sampling) -> Result<()> {
         tokio::time::sleep(SAMPLE).await;
         self.controller.check()?;
+        sampling.samples_of_writes.push((Instant::now(), self.server.writes()));
         sampling.bytes_max = sampling.bytes_max.max(resident_bytes(self.controller.pid())?);
         Ok(())
     }
@@ -279,6 +294,7 @@ impl Meter<'_> {
             cpu_percent: (cpu_seconds(self.controller.pid())? - sampling.cpu_seconds) / seconds * 100.0,
             mebibytes_max,
             writes: self.server.writes() - sampling.writes,
+            writes_per_second_max: sampling.writes_per_second_max(),
             placements: waits.len(),
             p50_milliseconds: percentile(&mut waits, 0.5),
             p99_milliseconds: percentile(&mut waits, 0.99),
@@ -292,6 +308,18 @@ struct Sampling {
     cpu_seconds: f64,
     bytes_max: u64,
     writes: u64,
+    samples_of_writes: Vec<(Instant, u64)>,
+}
+
+impl Sampling {
+    fn writes_per_second_max(&self) -> u64 {
+        let samples = &self.samples_of_writes;
+        let in_next_second = |(at, writes): &(Instant, u64)| {
+            let end = samples.partition_point(|(later, _)| *later <= *at + Duration::from_secs(1));
+            samples[end - 1].1 - writes
+        };
+        samples.iter().map(in_next_second).max().unwrap_or(0)
+    }
 }
 
 impl std::fmt::Display for Figures {
@@ -304,6 +332,7 @@ impl std::fmt::Display for Figures {
         for (name, row) in [
             ("start", &self.start),
             ("steady", &self.steady),
+            ("waiting", &self.waiting),
             ("prefetch", &self.prefetch),
             ("relist", &self.relist),
         ] {
@@ -320,9 +349,11 @@ impl std::fmt::Display for Figures {
             )?;
         }
         writeln!(f, "\nnodes have prefetched {} images\n", self.prefetched)?;
-        let periods = [&self.start, &self.steady, &self.prefetch, &self.relist];
+        let periods = [&self.start, &self.steady, &self.waiting, &self.prefetch, &self.relist];
         let most = periods.iter().map(|period| period.mebibytes_max).fold(0.0, f64::max);
-        let targets: [Target; 4] = [
+        #[expect(clippy::cast_precision_loss, reason = "far less than 2^52 writes")]
+        let writes = self.waiting.writes_per_second_max as f64;
+        let targets: [Target; 6] = [
             at_most("controller: % of a core", self.steady.cpu_percent, 10.0),
             at_most(
                 "controller: % of a core while nodes prefetch",
@@ -330,6 +361,12 @@ impl std::fmt::Display for Figures {
                 10.0,
             ),
             at_most("controller: MiB at most", most, 256.0),
+            at_most("writes in one second while pods wait", writes, 10.0),
+            at_most(
+                "memory while pods wait, relative to before",
+                self.waiting.mebibytes_max / self.steady.mebibytes_max,
+                1.2,
+            ),
             at_most(
                 "delay until the cache nodes know a pod, p99 ms",
                 f64::from(self.steady.p99_milliseconds),

@@ -40,6 +40,8 @@ pub(crate) struct ApiServer {
 struct Parameters {
     #[serde(default)]
     watch: bool,
+    #[serde(default)]
+    force: bool,
     limit: Option<usize>,
     #[serde(rename = "continue")]
     after: Option<String>,
@@ -106,6 +108,8 @@ async fn answer(
         Method::GET => found(collection.get(&key)),
         Method::DELETE => found(collection.delete(&key)),
         Method::PUT => server.write(&collection, &target, key, parsed(&body)),
+        // Server-side apply creates a missing object.
+        _ if parameters.force && collection.get(&key).is_none() => server.create(&collection, &target, &body),
         _ => {
             let Some(mut object) = collection.get(&key).map(|json| parsed(json.as_bytes())) else {
                 return failure(StatusCode::NOT_FOUND, "NotFound");
