@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::backend_client::BackendClient;
+use crate::pace;
 use crate::pull::Pull;
 
 /// Interval between queries. The proxy learns of a host that a pod names for the first time within this interval.
@@ -142,6 +143,7 @@ impl ClusterFacts {
 
     /// Queries the cache nodes regularly, until dropped. `on_facts` gets each answer.
     pub(crate) async fn run<S: BackendClient>(&self, pull: &Pull<S>, on_facts: impl Fn(&TierFacts)) -> Infallible {
+        let started = Instant::now();
         loop {
             let began = Instant::now();
             let facts = pull.facts(&self.node_name).await;
@@ -162,7 +164,12 @@ impl ClusterFacts {
                 }
             };
             self.last_query.send_replace(Some((began, outcome)));
-            let _elapsed = timeout(QUERY_INTERVAL, self.query_now.notified()).await;
+            let pause = if facts.is_some() {
+                QUERY_INTERVAL
+            } else {
+                pace::pause(started, QUERY_INTERVAL)
+            };
+            let _elapsed = timeout(pause, self.query_now.notified()).await;
         }
     }
 }

@@ -20,6 +20,7 @@ mod metrics;
 pub mod mirror_files;
 mod mirror_mode;
 mod missed_manifests;
+mod pace;
 mod pull;
 mod recalls;
 mod refusal;

@@ -16,9 +16,10 @@ use oci::{Digest, ManifestReference, Repository};
 use proto::progress::ProxyState;
 use proto::recall::{DOCUMENT_BYTES_MAX, ProxySync, RecallList, SYNC_INTERVAL, SYNC_PATH};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cache_nodes::saved::replace_file;
+use crate::pace;
 
 /// Environment variable with the path of a further file with the list, which the proxy only reads.
 const FILE_ENV: &str = "KUIK_RECALLS_FILE";
@@ -77,7 +78,7 @@ impl Recalls {
         nodes: impl Fn() -> Vec<NodeUrl>,
         state: impl Fn() -> ProxyState,
     ) -> Infallible {
-        let mut round = 0;
+        let (started, mut round) = (Instant::now(), 0);
         loop {
             // The nodes take turns, because a node that is cut off from the others answers with an old list.
             let mut nodes = nodes();
@@ -93,7 +94,7 @@ impl Recalls {
                 }
                 break;
             }
-            sleep(SYNC_INTERVAL).await;
+            sleep(pace::pause(started, SYNC_INTERVAL)).await;
         }
     }
 

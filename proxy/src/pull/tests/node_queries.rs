@@ -166,3 +166,21 @@ async fn missing_image_is_requested_once_with_valid_credentials() {
     }
     assert_eq!(pull.backends.authorization_queries.lock().unwrap().len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_proxy_notices_within_a_second_that_its_network_works() {
+    let (pull, facts, answered) = (
+        pull(),
+        crate::cluster_facts::ClusterFacts::default(),
+        tokio::sync::Notify::new(),
+    );
+    let network = async {
+        tokio::time::sleep(Duration::from_millis(16_050)).await;
+        *pull.backends.facts.lock().unwrap() = Some(proto::access::TierFacts::default());
+        tokio::time::timeout(Duration::from_millis(1200), answered.notified()).await
+    };
+    tokio::select! {
+        never = facts.run(&pull, |_| answered.notify_one()) => match never {},
+        noticed = network => noticed.unwrap(),
+    }
+}
