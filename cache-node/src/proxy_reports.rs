@@ -36,17 +36,18 @@ impl ProxyReports {
             .retain(|pull| pull.image.parse::<ImageReference>().is_ok());
         for pull in &mut state.running {
             node.clone_into(&mut pull.node);
+            let downloads = std::mem::take(&mut pull.downloads);
             // A response says only at its start that the blob comes from the registry.
             let is_cached = |blob| {
                 matches!(
-                    view::blob(metadata, &blob),
+                    view::blob(metadata, blob),
                     Ok(Some(BlobRecord {
                         state: BlobState::Present { .. },
                         ..
                     }))
                 )
             };
-            if pull.awaited_blob.take().is_some_and(is_cached) && pull.limit == Limit::Registry {
+            if pull.limit == Limit::Registry && !downloads.is_empty() && downloads.iter().all(is_cached) {
                 pull.limit = Limit::Cache;
             }
         }

@@ -39,9 +39,9 @@ pub struct RunningPull {
     /// The rate and the limit since the proxy's last report.
     pub bytes_per_second: u64,
     pub limit: Limit,
-    /// A blob that the proxy awaits from a cache node. That cache node may have finished its download since.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub awaited_blob: Option<oci::Digest>,
+    /// The blobs that cache nodes were downloading when they began to send them. These downloads may have ended since.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub downloads: Vec<oci::Digest>,
     /// Whether the client has stopped requesting. It has the image, is unpacking it, or has given up.
     pub is_idle: bool,
     /// Milliseconds from the first request to the proxy's report.

@@ -24,6 +24,8 @@ const REPORTED_FOR: Duration = Duration::from_secs(20);
 const KEPT_FOR: Duration = Duration::from_mins(10);
 /// Maximum number of digests that are remembered for a pull. An image has at most 127 layers.
 const DIGESTS_MAX: usize = 256;
+/// Maximum number of downloads that are reported for a pull. A runtime requests three layers at once by default.
+const DOWNLOADS_MAX: usize = 16;
 
 /// The recent pulls, the latest first.
 #[derive(Default)]
@@ -43,13 +45,16 @@ struct State {
     parsed: HashSet<Digest>,
     listed: HashSet<Digest>,
     bytes_total: Option<u64>,
-    awaited_blob: Option<Digest>,
+    /// The `download` of each open request that has one.
+    downloads: Vec<Digest>,
 }
 
 /// An open request of a pull. It counts as waiting for the source registry until its response says otherwise.
 pub(crate) struct OpenRequest {
     pull: Arc<ImagePull>,
     waits_for: Limit,
+    /// The blob of the request, if a cache node was downloading it.
+    download: Option<Digest>,
 }
 
 impl RunningPulls {
@@ -111,7 +116,7 @@ impl ImagePull {
             parsed: HashSet::new(),
             listed: HashSet::new(),
             bytes_total: None,
-            awaited_blob: None,
+            downloads: Vec::new(),
         };
         Self {
             repository: repository.clone(),
@@ -130,7 +135,7 @@ impl ImagePull {
         pull.image = format!("{}{separator}{}", self.repository, self.reference);
         // A client that repeats a request gets more bytes than the image has.
         pull.bytes_total = state.bytes_total.map(|total| total.max(pull.bytes_done));
-        pull.awaited_blob = state.awaited_blob.take();
+        pull.downloads = state.downloads.iter().take(DOWNLOADS_MAX).cloned().collect();
         Some(pull)
     }
 
@@ -146,6 +151,7 @@ impl OpenRequest {
         Self {
             pull: Arc::clone(pull),
             waits_for,
+            download: None,
         }
     }
 
@@ -173,8 +179,9 @@ impl OpenRequest {
     /// Notes that the request waits for the next bytes. `download` names their blob if a cache node is downloading it.
     pub(crate) fn waits_for(&mut self, limit: Limit, download: Option<&Digest>) {
         let mut state = self.pull.lock();
-        if state.awaited_blob.is_none() {
-            state.awaited_blob = download.cloned();
+        if self.download.is_none() {
+            self.download = download.cloned();
+            state.downloads.extend(download.cloned());
         }
         let before = std::mem::replace(&mut self.waits_for, limit);
         state.meter.change(Some(before), Some(limit), Instant::now());
@@ -192,5 +199,12 @@ impl Drop for OpenRequest {
     fn drop(&mut self) {
         let mut state = self.pull.lock();
         state.meter.change(Some(self.waits_for), None, Instant::now());
+        if let Some(at) = state
+            .downloads
+            .iter()
+            .position(|blob| Some(blob) == self.download.as_ref())
+        {
+            state.downloads.swap_remove(at);
+        }
     }
 }

@@ -122,3 +122,16 @@ async fn many_other_images_do_not_displace_a_running_pull() {
     advance(KEPT_FOR).await;
     assert!(rows(&pulls).is_empty() && pulls.lock().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_downloads_of_open_requests_are_reported() {
+    let pulls = RunningPulls::default();
+    begin(&pulls, "1", "large", 1000);
+    let [small, _large] = ["config", "large"].map(|name| {
+        let mut request = layer(&pulls, name);
+        (0..2).for_each(|_| request.waits_for(Limit::Registry, Some(&digest(name))));
+        request
+    });
+    drop(small);
+    assert_eq!(pulls.report()[0].downloads, [digest("large")]);
+}
