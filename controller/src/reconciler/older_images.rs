@@ -4,10 +4,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use oci::rewritten::name_end;
 use proto::v1::ImageState;
 use reports::text::short_digest;
 use tokio::time::Instant;
 
+use crate::image::Image;
 use crate::kubernetes::events::Notice;
 use crate::kubernetes::pod::{PodFacts, PodImage, PodKey, ShortDigest};
 use crate::kubernetes::pod_events::PodEvent;
@@ -63,50 +65,71 @@ impl OlderImages {
 fn event(state: &State, key: &PodKey, at: usize, now: Timestamp) -> Option<PodEvent> {
     let pod = state.pods.get(key)?;
     let named = pod.images.get(at)?;
-    let image = named
-        .image
-        .as_ref()
-        .filter(|image| image.is_tag() && state.may_know(&key.namespace, image))?;
+    // The webhook appends the digest of a frozen tag. Any other digest is the user's choice.
+    let (tagged, pinned) = named.original.split_once('@').unzip();
+    let name = tagged.unwrap_or(&named.original);
+    let image = Image::parse(name)
+        .ok()
+        .filter(|image| state.may_know(&key.namespace, image))?;
+    let cached = state.image_states.get(&image)?;
+    if pinned.is_some_and(|digest| !cached.frozen || digest != cached.digest || name_end(name) == name.len()) {
+        return None;
+    }
     Some(PodEvent {
-        notice: notice(named, state.image_states.get(image)?)?,
+        notice: notice(name, named, cached)?,
         pod: key.clone(),
         uid: pod.uid.clone(),
-        subject: named.original.clone(),
+        subject: name.to_owned(),
         at: now,
     })
 }
 
-fn notice(named: &PodImage, cached: &ImageState) -> Option<Notice> {
+fn notice(image: &str, named: &PodImage, cached: &ImageState) -> Option<Notice> {
     let runs = |digest: &str| named.image_id == ShortDigest::of(digest);
-    // A container that is not rewritten may have pulled directly. A rewritten one may report the digest of its platform.
-    if !(runs(&cached.digest) || named.rewritten) || cached.digest.is_empty() {
+    // A container that is not rewritten may have pulled directly. A rewritten one may report the digest of its platform, or
+    // have found the newest image on its node.
+    let is_served = runs(&cached.digest) || (named.rewritten && !runs(&cached.source_digest));
+    if !is_served || cached.digest.is_empty() {
         return None;
     }
-    let (image, served, newest) = (
-        &named.original,
-        short_digest(&cached.digest),
-        short_digest(&cached.source_digest),
+    let (served, newest) = (short_digest(&cached.digest), short_digest(&cached.source_digest));
+    let held_back = |text: String| Some(Notice::normal("ImageHeldBack", text));
+    let (older, perhaps_older) = (
+        format!("the pod got an older image of {image}"),
+        format!("the pod may have got an older image of {image}"),
     );
-    if cached.held_back && !runs(&cached.source_digest) {
-        let why = match time(cached.held_back_until_ms) {
-            Some(end) if !cached.frozen => format!("until its cool-down ends, at {end} or later"),
-            _ => "because the tag is frozen".to_owned(),
-        };
-        let text = format!(
-            "the pod got an older image of {image}: its registry has {newest}, but the cache serves {served} {why}"
-        );
-        return Some(Notice::normal("ImageHeldBack", text));
+    match cached {
+        ImageState {
+            frozen: true,
+            held_back: true,
+            ..
+        } => held_back(format!(
+            "{older}: the tag is frozen at {served}, and its registry has {newest}"
+        )),
+        ImageState { frozen: true, .. } => held_back(format!("{perhaps_older}: the tag is frozen at {served}")),
+        ImageState { held_back: true, .. } => {
+            let end = time(cached.held_back_until_ms).map(|end| format!(", at {end} or later"));
+            let end = end.unwrap_or_default();
+            held_back(format!(
+                "{older}: its registry has {newest}, but the cache serves {served} until the cool-down ends{end}"
+            ))
+        }
+        // Nobody expects an update from an offline registry.
+        ImageState {
+            stale: true,
+            offline: false,
+            error,
+            ..
+        } => {
+            let since = time(cached.seen_at_source_ms).map(|at| format!(" since {at}"));
+            let since = since.unwrap_or_default();
+            let text = format!(
+                "{perhaps_older}: the cache serves {served}, which its registry has not confirmed{since}: {error}"
+            );
+            Some(Notice::warning("ImageStale", text))
+        }
+        _ => None,
     }
-    // Nobody expects an update from an offline registry, or of a frozen tag.
-    (cached.stale && !cached.offline && !cached.frozen).then(|| {
-        let confirmed = time(cached.seen_at_source_ms).map(|at| format!(" since {at}"));
-        let text = format!(
-            "the pod may have got an older image of {image}: the cache serves {served}, which its registry has not confirmed{}: {}",
-            confirmed.unwrap_or_default(),
-            cached.error
-        );
-        Notice::warning("ImageStale", text)
-    })
 }
 
 fn time(ms: u64) -> Option<Timestamp> {

@@ -16,6 +16,8 @@ struct World {
     queue: mpsc::Receiver<PodEvent>,
     /// The pull that the proxy of `node` reports.
     pull: RunningPull,
+    /// The image of new pods.
+    written: String,
 }
 
 impl World {
@@ -33,6 +35,7 @@ impl World {
             events,
             queue,
             pull,
+            written: "nginx:1".to_owned(),
         }
     }
 
@@ -50,7 +53,7 @@ impl World {
                 Waiting::Creating
             },
             image_id: digest.and_then(ShortDigest::of),
-            ..PodImage::new(ImageField::Container, "c", "nginx:1".to_owned(), rewritten)
+            ..PodImage::new(ImageField::Container, "c", self.written.clone(), rewritten)
         };
         let pod = PodFacts {
             node: "node".to_owned(),
@@ -150,8 +153,21 @@ async fn only_a_container_that_starts_from_the_older_image_hears_of_a_freeze() {
     world.start("direct", false, NEW);
     world.start("new-on-node", true, NEW);
     world.start("mirrored", false, OLD);
-    let text = "mirrored ImageHeldBack the pod got an older image of nginx:1: its registry has sha256:bbbbbbbbbbbb, but the \
-                cache serves sha256:aaaaaaaaaaaa because the tag is frozen";
+    let text = "mirrored ImageHeldBack the pod got an older image of nginx:1: the tag is frozen at sha256:aaaaaaaaaaaa, and \
+                its registry has sha256:bbbbbbbbbbbb";
+    assert_eq!(world.run(10).await, [text]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn digest_in_a_pod_counts_only_if_its_tag_is_frozen_at_it() {
+    let mut world = World::new();
+    world.written = format!("nginx:1@{OLD}");
+    world.cache(|image| image.stale = true);
+    world.start("chosen", true, OLD);
+    assert_eq!(world.run(10).await, [""; 0]);
+    world.cache(|image| image.frozen = true);
+    world.start("appended", true, OLD);
+    let text = "appended ImageHeldBack the pod may have got an older image of nginx:1: the tag is frozen at sha256:aaaaaaaaaaaa";
     assert_eq!(world.run(10).await, [text]);
 }
 
