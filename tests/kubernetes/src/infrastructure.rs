@@ -79,7 +79,43 @@ impl Infrastructure {
     /// # Errors
     /// If it is not ready in time.
     pub fn add_node(&self) -> Result<String> {
-        Ok(self.output(&["node", "add"])?.trim().to_owned())
+        self.add_node_with_taint("")
+    }
+
+    /// As [`Infrastructure::add_node`]. The node registers with `taint`, such as `KEY:NoSchedule`, unless that is empty.
+    ///
+    /// # Errors
+    /// If it is not ready in time.
+    pub fn add_node_with_taint(&self, taint: &str) -> Result<String> {
+        Ok(self.output(&["node", "add", taint])?.trim().to_owned())
+    }
+
+    /// Removes the last node with its pods and images. The next new node gets its name.
+    ///
+    /// # Errors
+    /// If the API server is down.
+    pub fn remove_node(&self) -> Result<()> {
+        self.run(&["node", "remove"])
+    }
+
+    /// Limits the bandwidth from all other hosts to a node, in megabits per second.
+    ///
+    /// # Errors
+    /// If the kernel does not support traffic shaping.
+    pub fn limit_node(&self, node: &str, megabits: u32) -> Result<()> {
+        self.run(&["node", "limit", node, &megabits.to_string()])
+    }
+
+    /// Returns the bytes that a host has sent through a network device.
+    ///
+    /// # Errors
+    /// If the host has no such device.
+    pub fn bytes_sent(&self, host: &str, device: &str) -> Result<u64> {
+        let devices = self.exec(host, &["ip", "-json", "-statistics", "link", "show", device])?;
+        let devices: serde_json::Value = serde_json::from_str(&devices)?;
+        devices[0]["stats64"]["tx"]["bytes"]
+            .as_u64()
+            .context("no count of bytes")
     }
 
     /// Kills all processes of every node and the control plane at once.

@@ -26,3 +26,9 @@ plug_in() {
     [ "$host" = "n$n" ] || enter "$host" ip route add "$(node_pods "n$n")" via "$(node_address "n$n")"
   done
 }
+
+# limit_link HOST DEVICE MBIT|none: limits what a host sends through a device
+limit_link() {
+  enter "$1" tc qdisc del dev "$2" root 2>/dev/null || true
+  [ "$3" = none ] || enter "$1" tc qdisc add dev "$2" root tbf rate "$3mbit" burst 64kb latency 200ms
+}

@@ -37,29 +37,43 @@ prepare_node() {
   node_ctr "$node" images import "$images/pause.tar" >/dev/null 2>&1
 }
 
+# start_node NODE [TAINT]
 start_node() {
-  local node=$1
+  local node=$1 taint=${2:-}
   prepare_node "$node"
   write_kubelet "$node"
   # With these timeouts a dead connection to the API server is detected in seconds instead of half a minute.
   start "$node" kubelet HTTP2_READ_IDLE_TIMEOUT_SECONDS=4 HTTP2_PING_TIMEOUT_SECONDS=3 \
     kubelet --config="$state/$node/kubelet.yaml" --kubeconfig="$pki/$node.kubeconfig" --hostname-override="$node" \
-    --node-ip="$(node_address "$node")" --v=2
+    --node-ip="$(node_address "$node")" ${taint:+"--register-with-taints=$taint"} --v=2
   # With --masquerade-all, a pod reaches a Service's pod on its own node even if the machine has not loaded br_netfilter.
   start "$node" proxy kube-proxy --kubeconfig="$pki/proxy.kubeconfig" --hostname-override="$node" \
     --cluster-cidr="$all_pods" --proxy-mode=iptables --masquerade-all --conntrack-max-per-core=0 \
     --conntrack-tcp-timeout-established=0s --conntrack-tcp-timeout-close-wait=0s --healthz-bind-address=127.0.0.1:10256
 }
 
+# add_node TAINT: the taint may be empty
 add_node() {
   local n
   n=$(($(cat "$state/nodes") + 1))
   [ $n -le $n_nodes_max ] || die "at most $n_nodes_max nodes"
   echo $n >"$state/nodes"
-  start_node "n$n"
+  start_node "n$n" "$1"
   wait_for 60 "n$n to be ready" node_is_ready "n$n"
   apply_storage
   echo "n$n"
+}
+
+remove_node() {
+  local n
+  n=$(cat "$state/nodes")
+  [ "$n" -gt 1 ] || die "the only node cannot be removed"
+  cut_node "n$n"
+  remove_cgroups "n$n"
+  api delete node "n$n" >/dev/null
+  api delete pods --all-namespaces --field-selector "spec.nodeName=n$n" --force --grace-period=0 >/dev/null 2>&1
+  rm -rf "${state:?}/n$n"
+  echo $((n - 1)) >"$state/nodes"
 }
 
 cut_node() {

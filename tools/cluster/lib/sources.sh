@@ -81,12 +81,6 @@ each_source() {
   for name in ${2:-source private}; do "$1_source" "$name"; done
 }
 
-# limit_sources MBIT|none
-limit_sources() {
-  enter sources tc qdisc del dev eth0 root 2>/dev/null || true
-  [ "$1" = none ] || enter sources tc qdisc add dev eth0 root tbf rate "$1mbit" burst 64kb latency 200ms
-}
-
 # The DNS server reads Services from the API server, so it starts after it. It keeps its data while the API server is down.
 start_dns() {
   local host=$state/sources name

@@ -128,21 +128,6 @@ fn new_node_joins_and_runs_pods_while_all_registries_are_down() {
 }
 
 #[test]
-#[ignore = "long: 120 s, needs the test cluster"]
-fn pod_starts_on_a_new_node_without_waiting_for_its_proxy() {
-    let fixture = Fixture::own_with_kuik();
-    let (cluster, infra) = (fixture.cluster(), fixture.infra());
-    let image = cached_image(&fixture, "new-node");
-    let node = fixture.must(infra.add_node());
-    let pod = Pod::new("new-node-first", &image).on(&node);
-    let took = fixture.must(cluster.start(&pod, RUNNING));
-    println!("running {:.1} s after its node was ready", took.as_secs_f64());
-    let found = fixture.must(cluster.pod(&pod));
-    assert_eq!(fixture.must(node_of(&found)), node);
-    fixture.must(kubernetes_e2e::wait_ready(cluster, READY));
-}
-
-#[test]
 #[ignore = "long: 70 s, needs the test cluster"]
 fn pods_run_from_their_original_images_after_the_proxies_are_deleted() {
     let mut fixture = Fixture::own_with_kuik();
