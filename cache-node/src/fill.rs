@@ -174,6 +174,8 @@ impl FillKey {
 pub(crate) struct FillStatus {
     pub digest: Digest,
     pub done_bytes: u64,
+    /// The bytes that ranges have delivered beyond a gap.
+    pub ahead_bytes: u64,
     /// Length of the blob, if known.
     pub total_bytes: Option<u64>,
     /// Repository of the plan in use; `None` before the first.

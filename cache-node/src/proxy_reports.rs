@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use meta::{BlobRecord, BlobState, Read, view};
-use oci::ImageReference;
-use proto::progress::{Limit, PULLS_MAX, ProxyState, ProxyStates};
+use oci::{Digest, ImageReference};
+use proto::progress::{Limit, PULLS_MAX, Progress, ProxyState};
 use proto::recall::{SYNC_INTERVAL, Version};
 use tokio::time::Instant;
+
+use crate::fill::{FillStatus, SourceName};
 
 /// A proxy is forgotten once it has missed a few reports. It may have been replaced by an earlier version.
 const KNOWN_FOR: Duration = SYNC_INTERVAL.saturating_mul(4);
@@ -29,25 +30,21 @@ struct Report {
 }
 
 impl ProxyReports {
-    pub(crate) fn record(&self, node: &str, recalls: Option<Version>, mut state: ProxyState, metadata: &impl Read) {
+    pub(crate) fn record(
+        &self,
+        node: &str,
+        recalls: Option<Version>,
+        mut state: ProxyState,
+        is_cached: impl Fn(&Digest) -> bool,
+    ) {
         state.running.truncate(PULLS_MAX);
         state
             .running
             .retain(|pull| pull.image.parse::<ImageReference>().is_ok());
         for pull in &mut state.running {
-            node.clone_into(&mut pull.node);
-            let downloads = std::mem::take(&mut pull.downloads);
-            // A response says only at its start that the blob comes from the registry.
-            let is_cached = |blob| {
-                matches!(
-                    view::blob(metadata, blob),
-                    Ok(Some(BlobRecord {
-                        state: BlobState::Present { .. },
-                        ..
-                    }))
-                )
-            };
-            if pull.limit == Limit::Registry && !downloads.is_empty() && downloads.iter().all(is_cached) {
+            // A proxy blames the registry until it has a response, and for all of a response that began during a download.
+            let blobs = &pull.open_blobs;
+            if pull.limit == Limit::Registry && !blobs.is_empty() && blobs.keys().all(&is_cached) {
                 pull.limit = Limit::Cache;
             }
         }
@@ -66,20 +63,31 @@ impl ProxyReports {
         versions.collect()
     }
 
-    /// Returns the current states of the proxies for which `is_wanted` is true.
-    pub(crate) fn states(&self, is_wanted: impl Fn(&str, &ProxyState) -> bool) -> ProxyStates {
-        let mut states = ProxyStates::new();
+    /// Returns the current states of the proxies for which `is_wanted` is true, and the progress of this node's `fills`.
+    pub(crate) fn progress(
+        &self,
+        fills: Vec<FillStatus>,
+        mut is_wanted: impl FnMut(&str, &ProxyState) -> bool,
+    ) -> Progress {
+        let mut progress = Progress::default();
         for (node, report) in self.lock().iter() {
             let age = report.at.elapsed();
             if age < CURRENT_FOR && is_wanted(node, &report.state) {
                 let mut state = report.state.clone();
-                for pull in &mut state.running {
-                    pull.age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-                }
-                states.insert(node.clone(), state);
+                state.age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+                progress.proxies.insert(node.clone(), state);
             }
         }
-        states
+        for fill in fills {
+            if fill.source == Some(SourceName::Registry) && fill.ahead_bytes > 0 {
+                let bytes = fill.done_bytes + fill.ahead_bytes;
+                let rate = u128::from(bytes) * 1000 / fill.running_for.as_millis().max(1);
+                progress
+                    .ranged_downloads
+                    .insert(fill.digest, (bytes, u64::try_from(rate).unwrap_or(u64::MAX)));
+            }
+        }
+        progress
     }
 
     pub(crate) fn forget_silent(&self) {
@@ -88,5 +96,37 @@ impl ProxyReports {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Report>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::progress::RunningPull;
+
+    use super::*;
+
+    fn report(image: &str, blobs: &[&str]) -> ProxyState {
+        let (mut state, mut pull) = (ProxyState::default(), RunningPull::default());
+        (pull.image, pull.limit) = (image.to_owned(), Limit::Registry);
+        pull.open_blobs = blobs.iter().map(|name| (Digest::sha256(name.as_bytes()), 0)).collect();
+        state.running.push(pull);
+        state
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cache_is_the_limit_only_if_it_has_all_open_blobs() {
+        let reports = ProxyReports::default();
+        let is_cached = |blob: &Digest| *blob == Digest::sha256(b"cached");
+        reports.record("all", None, report("a.test/a:1", &["cached"]), is_cached);
+        reports.record("direct", None, report("a.test/a:1", &[]), is_cached);
+        reports.record("invalid", None, report("\u{1b}[2J", &[]), is_cached);
+        reports.record("some", None, report("a.test/a:1", &["cached", "missing"]), is_cached);
+        let states = || proto::progress::merge([reports.progress(Vec::new(), |_, _| true)]);
+        let pulls = states().into_values().flat_map(|state| state.running);
+        let limits = Vec::from_iter(pulls.map(|pull| format!("{} {}", pull.node, pull.limit.name())));
+        assert_eq!(limits, ["all cache", "direct registry", "some registry"]);
+
+        tokio::time::advance(CURRENT_FOR).await;
+        assert!(states().is_empty() && reports.recalls().len() == 4);
     }
 }

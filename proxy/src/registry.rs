@@ -283,7 +283,7 @@ impl<S: BackendClient> BodyReader<S> {
         } else {
             Limit::Cache
         };
-        open.waits_for(limit, self.body.download_of_cache_node());
+        open.waits_for(limit, self.body.is_direct());
         let bytes = self.body.next().await?;
         open.sent(bytes.as_ref().map_or(0, Bytes::len));
         Ok(bytes)

@@ -7,7 +7,7 @@ mod meter;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ const REPORTED_FOR: Duration = Duration::from_secs(20);
 const KEPT_FOR: Duration = Duration::from_mins(10);
 /// Maximum number of digests that are remembered for a pull. An image has at most 127 layers.
 const DIGESTS_MAX: usize = 256;
-/// Maximum number of downloads that are reported for a pull. A runtime requests three layers at once by default.
-const DOWNLOADS_MAX: usize = 16;
+/// Maximum number of open blobs that are reported for a pull. A runtime requests three layers at once by default.
+const OPEN_BLOBS_MAX: usize = 16;
 
 /// The recent pulls, the latest first.
 #[derive(Default)]
@@ -45,16 +45,17 @@ struct State {
     parsed: HashSet<Digest>,
     listed: HashSet<Digest>,
     bytes_total: Option<u64>,
-    /// The `download` of each open request that has one.
-    downloads: Vec<Digest>,
+    /// The bytes that were sent of each.
+    open_blobs: BTreeMap<Digest, u64>,
+    /// Whether a request has ended while it waited for a backend. The client may then be pulling from its next host.
+    has_failed: bool,
 }
 
 /// An open request of a pull. It counts as waiting for the source registry until its response says otherwise.
 pub(crate) struct OpenRequest {
     pull: Arc<ImagePull>,
     waits_for: Limit,
-    /// The blob of the request, if a cache node was downloading it.
-    download: Option<Digest>,
+    blob: Option<Digest>,
 }
 
 impl RunningPulls {
@@ -62,10 +63,10 @@ impl RunningPulls {
         let (mut pulls, now) = (self.lock(), Instant::now());
         let is_named = |pull: &Arc<ImagePull>| pull.reference == *reference && pull.repository == *repository;
         if let Some(pull) = pulls.iter().position(is_named).and_then(|at| pulls.remove(at)) {
-            pull.lock().meter.restart_if_unused(now);
+            pull.lock().restart_if_unused(now);
             pulls.push_front(pull);
         } else if let Some(pull) = reference.digest().and_then(|digest| owner(&pulls, repository, digest)) {
-            return OpenRequest::new(pull);
+            return OpenRequest::new(pull, None);
         } else {
             if pulls.len() >= PULLS_MAX {
                 let unused = pulls.iter().rposition(|pull| !pull.lock().meter.has_requests());
@@ -73,14 +74,15 @@ impl RunningPulls {
             }
             pulls.push_front(Arc::new(ImagePull::new(repository, reference, now)));
         }
-        OpenRequest::new(&pulls[0])
+        OpenRequest::new(&pulls[0], None)
     }
 
     /// Returns `None` if no pull of the repository is known, as after a restart of the proxy.
     pub(crate) fn blob(&self, repository: &Repository, digest: &Digest) -> Option<OpenRequest> {
         let pulls = self.lock();
         let latest = || pulls.iter().find(|pull| pull.repository == *repository);
-        owner(&pulls, repository, digest).or_else(latest).map(OpenRequest::new)
+        let pull = owner(&pulls, repository, digest).or_else(latest)?;
+        Some(OpenRequest::new(pull, Some(digest)))
     }
 
     /// Returns the pulls that run or have just ended. Their rates and limits are those since the last call.
@@ -116,7 +118,8 @@ impl ImagePull {
             parsed: HashSet::new(),
             listed: HashSet::new(),
             bytes_total: None,
-            downloads: Vec::new(),
+            open_blobs: BTreeMap::new(),
+            has_failed: false,
         };
         Self {
             repository: repository.clone(),
@@ -128,14 +131,15 @@ impl ImagePull {
     fn report(&self, now: Instant) -> Option<RunningPull> {
         let mut state = self.lock();
         let mut pull = state.meter.read(now);
-        if state.meter.unused_for(now) >= REPORTED_FOR || (pull.bytes_done == 0 && !state.meter.has_requests()) {
+        let has_ended_well = pull.bytes_done > 0 && !state.has_failed && state.meter.unused_for(now) < REPORTED_FOR;
+        if !state.meter.has_requests() && !has_ended_well {
             return None;
         }
         let separator = if self.reference.tag().is_some() { ':' } else { '@' };
         pull.image = format!("{}{separator}{}", self.repository, self.reference);
         // A client that repeats a request gets more bytes than the image has.
         pull.bytes_total = state.bytes_total.map(|total| total.max(pull.bytes_done));
-        pull.downloads = state.downloads.iter().take(DOWNLOADS_MAX).cloned().collect();
+        pull.open_blobs = state.open_blobs.clone().into_iter().take(OPEN_BLOBS_MAX).collect();
         Some(pull)
     }
 
@@ -144,19 +148,30 @@ impl ImagePull {
     }
 }
 
+impl State {
+    /// Begins a new pull, unless a request is open: then a second client joins the first.
+    fn restart_if_unused(&mut self, now: Instant) {
+        if !self.meter.has_requests() {
+            (self.meter, self.has_failed) = (Meter::new(now), false);
+        }
+    }
+}
+
 impl OpenRequest {
-    fn new(pull: &Arc<ImagePull>) -> Self {
-        let waits_for = Limit::Registry;
-        pull.lock().meter.change(None, Some(waits_for), Instant::now());
+    fn new(pull: &Arc<ImagePull>, blob: Option<&Digest>) -> Self {
+        let (mut state, waits_for) = (pull.lock(), Limit::Registry);
+        state.meter.change(None, Some(waits_for), Instant::now());
+        state.open_blobs.extend(blob.map(|blob| (blob.clone(), 0)));
         Self {
             pull: Arc::clone(pull),
             waits_for,
-            download: None,
+            blob: blob.cloned(),
         }
     }
 
     /// Learns the size and the parts of the image from the answer to a request for `reference`.
-    pub(crate) fn found(self, reference: &ManifestReference, answer: &ManifestAnswer) {
+    pub(crate) fn found(mut self, reference: &ManifestReference, answer: &ManifestAnswer) {
+        self.sent(0);
         let (mut state, digest) = (self.pull.lock(), &answer.digest);
         if *reference == self.pull.reference && state.digest.as_ref() != Some(digest) {
             (state.digest, state.bytes_total) = (Some(digest.clone()), None);
@@ -176,12 +191,11 @@ impl OpenRequest {
         state.bytes_total = sizes.reduce(u64::saturating_add).filter(|total| *total > 0);
     }
 
-    /// Notes that the request waits for the next bytes. `download` names their blob if a cache node is downloading it.
-    pub(crate) fn waits_for(&mut self, limit: Limit, download: Option<&Digest>) {
+    /// Notes that the request waits for the next bytes. `is_direct` says that they do not come through the cache.
+    pub(crate) fn waits_for(&mut self, limit: Limit, is_direct: bool) {
         let mut state = self.pull.lock();
-        if self.download.is_none() {
-            self.download = download.cloned();
-            state.downloads.extend(download.cloned());
+        if is_direct {
+            state.open_blobs.clear();
         }
         let before = std::mem::replace(&mut self.waits_for, limit);
         state.meter.change(Some(before), Some(limit), Instant::now());
@@ -191,6 +205,9 @@ impl OpenRequest {
     pub(crate) fn sent(&mut self, n_bytes: usize) {
         let (mut state, before) = (self.pull.lock(), std::mem::replace(&mut self.waits_for, Limit::Node));
         state.meter.add(n_bytes as u64);
+        if let Some(sent) = self.blob.as_ref().and_then(|blob| state.open_blobs.get_mut(blob)) {
+            *sent += n_bytes as u64;
+        }
         state.meter.change(Some(before), Some(Limit::Node), Instant::now());
     }
 }
@@ -199,12 +216,9 @@ impl Drop for OpenRequest {
     fn drop(&mut self) {
         let mut state = self.pull.lock();
         state.meter.change(Some(self.waits_for), None, Instant::now());
-        if let Some(at) = state
-            .downloads
-            .iter()
-            .position(|blob| Some(blob) == self.download.as_ref())
-        {
-            state.downloads.swap_remove(at);
+        state.has_failed |= self.waits_for != Limit::Node;
+        if let Some(blob) = &self.blob {
+            state.open_blobs.remove(blob);
         }
     }
 }

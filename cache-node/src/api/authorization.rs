@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use meta::{FeatureLevel, Read, ReadError, view};
-use oci::{Repository, SourceHost};
+use oci::{Digest, Repository, SourceHost};
 use proto::access::{AUTHORIZATION_PATH, AUTHORIZATION_SECONDS_MAX, FACTS_PATH, SourceAuthorization, TierFacts};
 use proto::recall::{ProxySync, SYNC_PATH};
 use proto::swarm::{Assignment, REPORT_INTERVAL, REPORT_PATH, Report};
@@ -105,10 +105,12 @@ impl ProxyRoutes {
             node,
         ) = (read_json(body, SYNC_BYTES_MAX).await?, context.node.as_deref());
         self.pulls.add_from_proxy(node, pulls);
+        let record = |blob: &Digest| view::blob(&self.metadata.local(), blob).ok().flatten();
+        let is_cached = |blob: &Digest| record(blob).is_some_and(|record| record.present().is_some());
         let list = self.recalls.newer_than(version.as_ref());
         self.recalls
             .proxies
-            .record(node.unwrap_or_default(), version, state, &self.metadata.local());
+            .record(node.unwrap_or_default(), version, state, is_cached);
         Ok(list)
     }
 

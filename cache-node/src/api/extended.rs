@@ -14,6 +14,7 @@ use serde::Serialize;
 use tonic::{Request, Response, Status};
 
 use super::control::check_role;
+use crate::pull::blobs::Blobs;
 use crate::pull_log::{PullLog, Search};
 use crate::recalls::Recalls;
 use crate::sources::Sources;
@@ -29,6 +30,7 @@ pub(crate) struct ExtendedParts {
     pub recalls: Arc<Recalls>,
     pub pulls: Arc<PullLog>,
     pub sources: Arc<Sources>,
+    pub blobs: Arc<Blobs>,
 }
 
 impl ExtendedApi {
@@ -78,7 +80,12 @@ impl Extended for ExtendedApi {
     async fn list_proxies(&self, request: Request<ListProxiesRequest>) -> Result<Response<Document>, Status> {
         let parts = self.parts(&request, &[Role::Controller])?;
         let nodes = BTreeSet::from_iter(request.into_inner().nodes);
-        Ok(document(&parts.recalls.proxies.states(|node, _| nodes.contains(node))))
+        Ok(document(
+            &parts
+                .recalls
+                .proxies
+                .progress(parts.blobs.fills(), |node, _| nodes.contains(node)),
+        ))
     }
 }
 

@@ -5,27 +5,27 @@
 //! repository, and the status reports neither the refusals of a source nor problems with stored credentials. It does
 //! say why a cloud issues no token, since `kuik status` has no other way to learn that.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use daemon::admin::{AdminError, Parameters};
 use meta::{Visibility, view};
 use oci::{ImageReference, Repository};
-use proto::progress::RunningPull;
+use proto::progress::Progress;
 use proto::pulls::{LIMIT_MAX, Pull, PullsReport};
 use proto::report::{ExplainReport, ExtendedNodeStatus, ImagesReport, MissingReport, RemovedImage};
 use raft::MetaHandle;
 
 use crate::access::read_access::ReadAccess;
 use crate::api::reports::{Page, Reports, unknown};
+use crate::pull::blobs::Blobs;
 use crate::pull_log::{PullLog, Search};
 use crate::recalls::Recalls;
 
 /// Replaces the name of a private repository.
 const HIDDEN: &str = "(private)";
-/// Maximum number of running pulls in a report, which a view requests every two seconds.
-const RUNNING_PULLS_MAX: usize = 1000;
+/// Maximum number of proxies in the report of running pulls, which a view requests every two seconds.
+const PROXIES_MAX: usize = 1000;
 
 /// The reports for anonymous clients of the admin port.
 pub(crate) struct RedactedReports {
@@ -35,6 +35,7 @@ pub(crate) struct RedactedReports {
     pub read_access: ReadAccess,
     pub recalls: Arc<Recalls>,
     pub pulls: Arc<PullLog>,
+    pub blobs: Arc<Blobs>,
 }
 
 impl RedactedReports {
@@ -144,20 +145,21 @@ impl RedactedReports {
         pulls.report(search, redact).await
     }
 
-    /// Returns the pulls that the proxies have just reported, the longest first. Where access is enforced, it names only
-    /// images that are known to be public.
-    pub(crate) fn running_pulls(&self) -> Vec<RunningPull> {
-        let states = self.recalls.proxies.states(|_, state| !state.running.is_empty());
-        let mut pulls: Vec<_> = states.into_values().flat_map(|state| state.running).collect();
-        pulls.sort_by_key(|pull| (pull.is_idle, Reverse(pull.running_ms)));
-        pulls.truncate(RUNNING_PULLS_MAX);
-        for pull in &mut pulls {
+    /// Returns the progress of the proxies that have running pulls. Where access is enforced, it names only images that are
+    /// known to be public.
+    pub(crate) fn running_pulls(&self) -> Progress {
+        let mut n_proxies = 0;
+        let mut progress = self.recalls.proxies.progress(self.blobs.fills(), |_, state| {
+            n_proxies += usize::from(!state.running.is_empty());
+            !state.running.is_empty() && n_proxies <= PROXIES_MAX
+        });
+        for pull in progress.proxies.values_mut().flat_map(|state| &mut state.running) {
             let image = pull.image.parse::<ImageReference>();
             if self.read_access.is_enforced() && !image.is_ok_and(|image| self.is_named(&image.repository)) {
                 HIDDEN.clone_into(&mut pull.image);
             }
         }
-        pulls
+        progress
     }
 
     /// Whether a report about pulls may name the repository.

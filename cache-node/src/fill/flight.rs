@@ -121,10 +121,16 @@ impl Flight {
     }
 
     pub(super) fn status(&self) -> FillStatus {
+        let extents = self.sparse().map(|sparse| sparse.extents()).unwrap_or_default();
         let state = self.lock();
+        let done_bytes = state.window.end();
         FillStatus {
             digest: self.key.digest.clone(),
-            done_bytes: state.window.end(),
+            done_bytes,
+            ahead_bytes: extents
+                .iter()
+                .map(|extent| extent.end.saturating_sub(extent.start.max(done_bytes)))
+                .sum(),
             total_bytes: state.total,
             repository: state.repository.clone(),
             source: state.source,

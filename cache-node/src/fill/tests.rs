@@ -180,6 +180,7 @@ async fn status_shows_the_progress_of_a_fill() {
     let expected = FillStatus {
         digest: Digest::sha256(&content),
         done_bytes: 1000,
+        ahead_bytes: 0,
         total_bytes: Some(MIB as u64),
         repository: Some("reg.example/app".parse().unwrap()),
         source: Some(SourceName::Node(0)),

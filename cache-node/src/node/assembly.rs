@@ -239,6 +239,7 @@ impl Domain {
             read_access: read_access.clone(),
             recalls: Arc::clone(&recalls),
             pulls: Arc::clone(&pulls),
+            blobs: Arc::clone(&blobs),
         };
         let control = control_parts(
             config,
@@ -286,7 +287,7 @@ impl Domain {
             control,
             shared_port,
             routes: Arc::new(routes),
-            blobs,
+            blobs: Arc::clone(&blobs),
             copies,
             registry,
             reports: Arc::clone(&reports),
@@ -296,6 +297,7 @@ impl Domain {
             extended: ExtendedParts {
                 recalls,
                 pulls,
+                blobs,
                 sources: Arc::clone(&base.sources),
             },
         }

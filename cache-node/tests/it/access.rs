@@ -105,6 +105,11 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
         admit(&mut proxy, "team").await.unwrap_err().code(),
         tonic::Code::PermissionDenied
     );
+    let mut extended = proto::extended::extended_client::ExtendedClient::new(cluster.channel(1, Role::Proxy).await);
+    let pulls_of_others = extended
+        .list_proxies(proto::extended::ListProxiesRequest::default())
+        .await;
+    assert_eq!(pulls_of_others.unwrap_err().code(), tonic::Code::PermissionDenied);
     eventually(SOON, "the source has responded", || {
         let mut webhook = webhook.clone();
         async move { (admit(&mut webhook, "team").await.unwrap() == Admission::NeedsCredentials).then_some(()) }

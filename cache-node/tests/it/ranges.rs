@@ -52,6 +52,25 @@ async fn large_layer_comes_in_ranges_through_signed_links() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn progress_counts_the_ranges_beyond_a_gap() {
+    let (source, node) = start_with_signed_links().await;
+    let image = push_large(&source);
+    let digest = image.largest_blob().0;
+    source.limit_rate(Some(1_000_000));
+    let is_ahead = || async {
+        let arrived = node.report("/running-pulls").await["ranged_downloads"][digest.as_str()][0].as_u64()?;
+        let in_order = node.report("/status").await["fills"][0]["bytes_done"].as_u64()?;
+        (arrived > in_order).then_some(arrived)
+    };
+    let watch = async {
+        let arrived = eventually(SOON, "bytes beyond a gap", is_ahead).await;
+        assert!(arrived <= source.bytes_sent(digest));
+        source.limit_rate(None);
+    };
+    tokio::join!(node.cache(&image), watch);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn private_layer_comes_in_ranges_with_the_login_of_its_grant() {
     let source = private::private_source().await;
     let image = image("team/secret").tag("1").random_layer(24_000_000, 1).build();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use node_client::ControlNode;
 use proto::extended::ListProxiesRequest;
-use proto::progress::{ProxyState, ProxyStates};
+use proto::progress::{Progress, merge};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -31,12 +31,8 @@ pub(crate) async fn keep_asking(
         let mut asked = cache_nodes.nodes.current();
         asked.retain(|_| !request.nodes.is_empty());
         let answers = join_all(asked.iter().map(|node| ask(node, request.clone()))).await;
-        // Two cache nodes may have a report of the same proxy. The later one goes last, and replaces the other.
-        let mut states: Vec<_> = answers.into_iter().flatten().flatten().collect();
-        let age = |state: &ProxyState| state.running.first().map(|pull| pull.age_ms);
-        states.sort_by_key(|(_, state)| std::cmp::Reverse(age(state)));
         if changes
-            .send(Change::ProxyStates(states.into_iter().collect()))
+            .send(Change::ProxyStates(merge(answers.into_iter().flatten())))
             .await
             .is_err()
         {
@@ -46,7 +42,7 @@ pub(crate) async fn keep_asking(
 }
 
 /// Returns `None` if the node fails or runs an earlier version.
-async fn ask(node: &ControlNode, request: ListProxiesRequest) -> Option<ProxyStates> {
+async fn ask(node: &ControlNode, request: ListProxiesRequest) -> Option<Progress> {
     let reply = timeout(TIMEOUT, node.extended().list_proxies(request)).await.ok()?;
     let reply = reply.inspect_err(|status| tracing::debug!(node = node.ordinal, %status, "no states of proxies"));
     serde_json::from_str(&reply.ok()?.get_ref().json).ok()

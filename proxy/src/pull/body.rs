@@ -14,7 +14,7 @@ use bytes::Bytes;
 use distribution::Source;
 use futures::StreamExt;
 use futures::future::ready;
-use oci::{ByteRange, Digest};
+use oci::ByteRange;
 use tokio::time::{Instant, timeout_at};
 
 use super::Pull;
@@ -110,9 +110,9 @@ impl<S: BackendClient> Body<S> {
         self.provenance.source == Source::Upstream
     }
 
-    /// Returns the blob if that download is a cache node's.
-    pub(crate) fn download_of_cache_node(&self) -> Option<&Digest> {
-        (self.is_download() && self.backend != Backend::Upstream).then_some(&self.request.digest)
+    /// Whether that download is the proxy's own.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.backend == Backend::Upstream
     }
 
     /// Returns the next bytes; `None` after the last. After an error the body is over.

@@ -33,13 +33,6 @@ impl Meter {
         }
     }
 
-    /// Begins a new pull, unless a request is open: then a second client joins the first.
-    pub(super) fn restart_if_unused(&mut self, now: Instant) {
-        if !self.has_requests() {
-            *self = Self::new(now);
-        }
-    }
-
     pub(super) fn add(&mut self, n_bytes: u64) {
         self.n_bytes += n_bytes;
     }

@@ -69,7 +69,7 @@ async fn two_tags_of_a_repository_have_their_own_bytes_and_limits() {
     begin(&pulls, "2", "two", 2000);
     let (mut one, mut two) = (layer(&pulls, "one"), layer(&pulls, "two"));
     one.sent(100);
-    one.waits_for(Limit::Cache, None);
+    one.waits_for(Limit::Cache, false);
     two.sent(400);
     advance(2 * SECOND).await;
     assert_eq!(
@@ -77,7 +77,8 @@ async fn two_tags_of_a_repository_have_their_own_bytes_and_limits() {
         ["a.test/app:2 400/2000 200/s node", "a.test/app:1 100/1000 50/s cache"]
     );
 
-    two.waits_for(Limit::Registry, Some(&digest("two")));
+    two.waits_for(Limit::Registry, false);
+    one.sent(0);
     drop(one);
     advance(2 * SECOND).await;
     assert_eq!(
@@ -124,14 +125,23 @@ async fn many_other_images_do_not_displace_a_running_pull() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_downloads_of_open_requests_are_reported() {
+async fn open_blobs_are_reported_unless_one_comes_directly() {
     let pulls = RunningPulls::default();
     begin(&pulls, "1", "large", 1000);
-    let [small, _large] = ["config", "large"].map(|name| {
-        let mut request = layer(&pulls, name);
-        (0..2).for_each(|_| request.waits_for(Limit::Registry, Some(&digest(name))));
-        request
-    });
+    let [small, mut large] = ["config", "large"].map(|name| layer(&pulls, name));
     drop(small);
-    assert_eq!(pulls.report()[0].downloads, [digest("large")]);
+    large.sent(7);
+    assert_eq!(pulls.report()[0].open_blobs, [(digest("large"), 7)].into());
+    large.waits_for(Limit::Registry, true);
+    assert!(pulls.report()[0].open_blobs.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pull_with_a_refused_layer_is_not_reported_as_unpacking() {
+    let pulls = RunningPulls::default();
+    begin(&pulls, "1", "large", 1000);
+    drop(layer(&pulls, "large"));
+    layer(&pulls, "config").sent(10);
+    advance(2 * SECOND).await;
+    assert_eq!(rows(&pulls), [""; 0]);
 }

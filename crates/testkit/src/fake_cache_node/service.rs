@@ -3,7 +3,7 @@
 use futures::stream::{self, BoxStream, StreamExt};
 use proto::extended::extended_server::Extended;
 use proto::extended::{Document, ListProxiesRequest};
-use proto::progress::ProxyStates;
+use proto::progress::Progress;
 use proto::v1::control_server::Control;
 use proto::v1::{
     Admission, AdmitReply, AdmitRequest, ChangeDesiredReply, ChangeDesiredRequest, GetTagRulesRequest, GrantOutcome,
@@ -28,8 +28,9 @@ impl Extended for FakeCacheNode {
     async fn list_proxies(&self, request: Request<ListProxiesRequest>) -> Reply<Document> {
         let (nodes, state) = (request.into_inner().nodes.into_iter(), self.state());
         let states = nodes.filter_map(|node| Some((node.clone(), state.state_of_proxies.as_ref()?(&node)?)));
-        let mut document = Document::default();
-        document.json = serde_json::to_string(&states.collect::<ProxyStates>()).unwrap();
+        let (mut progress, mut document) = (Progress::default(), Document::default());
+        progress.proxies = states.collect();
+        document.json = serde_json::to_string(&progress).unwrap();
         Ok(Response::new(document))
     }
 }

@@ -235,6 +235,7 @@ fn restarted_owner_continues_a_download_only_at_the_node_that_has_taken_it_over(
     let fill = |source, done_bytes| FillStatus {
         digest: Digest::sha256(b"layer"),
         done_bytes,
+        ahead_bytes: 0,
         total_bytes: None,
         repository: None,
         source: Some(source),
