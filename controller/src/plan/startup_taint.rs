@@ -43,7 +43,10 @@ fn notice(view: &View<'_>, node: &TaintedNode, prefetches: &Awaited<'_>) -> Opti
         return Some(Notice::warning("StartupIncomplete", text));
     }
     let Some(problem) = problem.or_else(|| prefetches.problem(&node.name)) else {
-        let text = format!("{removed}: pods pull through the cache{}", prefetches.remark());
+        let text = format!(
+            "{removed}: pods pull through the cache{}",
+            prefetches.remark(&node.name)
+        );
         return Some(Notice::normal("StartupComplete", text));
     };
     let is_due = node_age >= startup.settings.timeout && has_lasted(view, startup.seen_at(node), LEARNING_TIME);

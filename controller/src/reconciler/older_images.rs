@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use oci::rewritten::name_end;
+use proto::report::OnlyCopyReason;
 use proto::v1::ImageState;
 use reports::text::short_digest;
 use tokio::time::Instant;
@@ -114,7 +115,8 @@ fn notice(image: &str, named: &PodImage, cached: &ImageState) -> Option<Notice> 
                 "{older}: its registry has {newest}, but the cache serves {served} until the cool-down ends{end}"
             ))
         }
-        // Nobody expects an update from an offline registry.
+        // Nobody expects an update from an offline registry, or from one that has deleted the tag.
+        _ if cached.only_copy() == Some(OnlyCopyReason::Gone) => None,
         ImageState {
             stale: true,
             offline: false,

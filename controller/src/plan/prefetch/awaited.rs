@@ -38,23 +38,36 @@ impl<'a> Awaited<'a> {
         let Some(views) = &self.views else {
             return Some("the controller does not know the state of the Prefetches yet".to_owned());
         };
-        let node = &self.nodes[self.nodes.binary_search_by(|view| view.name.cmp(node)).ok()?];
+        let node = self.node(node)?;
         views.iter().filter(|view| view.selects(node)).find_map(|view| {
             let (image, lack) = view
                 .images
                 .iter()
                 .find_map(|image| Some((image, view.lack(node, image)?)))?;
+            // The events of nodes are in the namespace `default`.
+            if view.state.is_private(&image.wanted.image) {
+                return Some(format!(
+                    "the node lacks a private image of the Prefetch {}",
+                    view.wanted.name
+                ));
+            }
             let (image, prefetch, why) = (&image.wanted.written, &view.wanted.name, message(view, lack));
             Some(format!("the node lacks {image} of the Prefetch {prefetch}: {why}"))
         })
     }
 
-    /// Returns the end of a sentence about the named Prefetches that no node waits for, or an empty text.
-    pub(in crate::plan) fn remark(&self) -> String {
-        let is_awaited = |name: &String| self.views.iter().flatten().any(|view| view.wanted.name == *name);
-        let others = self.names.iter().filter(|name| !is_awaited(name));
-        others
-            .map(|name| format!("; the Prefetch {name} is missing, paused or invalid"))
-            .collect()
+    /// Returns the end of a sentence about the named Prefetches that the node has not waited for, or an empty text.
+    pub(in crate::plan) fn remark(&self, node: &str) -> String {
+        let remark = |name: &String| match self.views.iter().flatten().find(|view| view.wanted.name == *name) {
+            None => format!("; the Prefetch {name} is missing, paused or invalid"),
+            Some(view) if self.node(node).is_some_and(|node| view.selects(node)) => String::new(),
+            Some(_) => format!("; the Prefetch {name} does not select the node"),
+        };
+        self.names.iter().map(remark).collect()
+    }
+
+    fn node(&self, name: &str) -> Option<&NodeView<'a>> {
+        self.nodes
+            .get(self.nodes.binary_search_by(|node| node.name.cmp(name)).ok()?)
     }
 }

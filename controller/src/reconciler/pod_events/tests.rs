@@ -116,6 +116,15 @@ async fn pod_hears_of_its_pull_after_ten_seconds_and_until_it_starts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn image_that_another_pod_runs_is_not_being_unpacked() {
+    let mut world = World::new();
+    world.pull.is_idle = true;
+    world.pod("sibling", true, Some(OLD));
+    world.pod("waits-for-a-volume", true, None);
+    assert_eq!(world.run(15).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn pod_hears_nothing_of_another_image_or_of_a_private_image_without_access() {
     let mut world = World::new();
     world.pod("p", true, None);
@@ -201,5 +210,8 @@ async fn outage_is_reported_if_it_is_known_just_after_the_start_but_not_later() 
     );
     world.cache(|image| (image.stale, image.offline) = (true, true));
     world.start("air-gapped", true, OLD);
+    assert_eq!(world.run(10).await, [""; 0]);
+    world.cache(|image| (image.stale, image.only_copy_reason) = (true, "GoneAtSource".to_owned()));
+    world.start("deleted", true, OLD);
     assert_eq!(world.run(10).await, [""; 0]);
 }

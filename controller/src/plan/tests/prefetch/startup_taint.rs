@@ -116,7 +116,11 @@ fn named_prefetch_runs_first_and_holds_the_taint() {
     world.pull_next("n0");
     assert_eq!(removal(&world), None);
     world.pull_next("n0");
-    assert_removed(&world, COMPLETE, "the Prefetch mistyped is missing");
+    assert_removed(
+        &world,
+        COMPLETE,
+        "the Prefetch elsewhere does not select the node; the Prefetch mistyped is missing",
+    );
     world
         .state
         .apply(Change::TaintedNode(WatchEvent::Deleted("n0".to_owned())));
@@ -131,4 +135,6 @@ fn prefetch_that_cannot_finish_is_named_at_the_deadline() {
     connect(&mut world, false);
     world.wait(300);
     assert_removed(&world, INCOMPLETE, "lacks a.test/unknown:1 of the Prefetch models");
+    world.cache("a.test/unknown:1", |image| image.private = true);
+    assert_removed(&world, INCOMPLETE, "lacks a private image of the Prefetch models");
 }

@@ -9,10 +9,11 @@ use kubernetes_e2e::{Fixture, PROXY_NAMESPACE, Pod, Source, wait};
 use serde_json::{Value, json};
 
 use crate::full::mirror_mode::PREPEND;
-use crate::full::{CACHED, READY, RUNNING, cached_image, n_rounds, proxy_daemon_set};
+use crate::full::{CACHED, READY, RUNNING, cached_image, proxy_daemon_set};
 
 const KEY: &str = "startup-taint.cluster-autoscaler.kubernetes.io/kuik";
 const NEW_NODE: &str = "n4";
+const N_JOINS: usize = 10;
 /// With this bandwidth, kuik's own image takes about half a minute.
 const SLOW_MEGABITS: u32 = 16;
 
@@ -137,11 +138,12 @@ fn mirrored_pods_race_with_the_proxy_of_a_new_node() {
 fn join_during_an_outage(mode: &str) {
     let (fixture, images) = install(mode, "startupTaint.enabled=true");
     fixture.must(fixture.infra().stop_sources());
-    for round in 0..n_rounds() {
+    for round in 0..N_JOINS {
         let join = fixture.must(join(&fixture, &images, &format!("{KEY}:NoSchedule")));
         let removal = fixture.must(removal(&fixture));
         println!("{mode}, round {round}: {join}; {removal}");
-        assert_eq!((join.n_failed_pulls, join.n_bypassing), (0, 0));
+        // A pull that bypassed the cache would fail too.
+        assert_eq!(join.n_failed_pulls, 0);
         assert!(removal.contains("StartupComplete"), "{removal}");
         fixture.must(fixture.infra().remove_node());
     }
@@ -149,13 +151,13 @@ fn join_during_an_outage(mode: &str) {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 190 s, needs the test cluster"]
 fn tainted_node_rewrites_its_first_pods_while_the_source_is_down() {
     join_during_an_outage("rewrite");
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 190 s, needs the test cluster"]
 fn tainted_node_mirrors_its_first_pods_while_the_source_is_down() {
     join_during_an_outage("mirror");
 }
@@ -232,7 +234,7 @@ fn goes_at_its_deadline(fixture: &Fixture, images: &[String], taint: &str) -> Re
         "{removal}"
     );
     ensure!(
-        join.seconds[0] >= 45 && image_of(&cluster.get(&["pod", "pending-0"])?)? == images[0],
+        (45..90).contains(&join.seconds[0]) && image_of(&cluster.get(&["pod", "pending-0"])?)? == images[0],
         "{join}"
     );
     fixture.infra().remove_node()

@@ -82,7 +82,7 @@ fn sent_at(counts: &BTreeMap<Timestamp, u64>, at: Timestamp) -> Result<f64> {
 }
 
 #[test]
-#[ignore = "long: 150 s, needs the test cluster"]
+#[ignore = "long: 170 s, needs the test cluster"]
 fn event_of_a_waiting_pod_names_the_slow_registry_and_then_the_slow_cache() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
