@@ -9,6 +9,7 @@
 //! | [`node`] | starts and stops everything in order; ports and certificates |
 //! | [`api`], [`config`] | answers registry clients, other nodes, proxies and the controller; reads the configuration |
 //! | [`traffic`], [`swarms`] | counts the hits and misses of clients, and keeps their history; tracks peer exchange |
+//! | [`recalls`], [`pull_log`], [`proxy_reports`] | the recalled digests; the history of pulls; the last report of each proxy |
 //! | [`load`] | takes images from `kuik load` |
 //! | [`balance`] | spreads the readers of blobs over the cache nodes, and measures what this node sends |
 //! | [`membership`], [`object_store`] | joining, restarting and decommissioning; uploads and deletes objects, and holds the lease |

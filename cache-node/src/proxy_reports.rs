@@ -78,14 +78,14 @@ impl ProxyReports {
                 progress.proxies.insert(node.clone(), state);
             }
         }
-        for fill in fills {
-            if fill.source == Some(SourceName::Registry) && fill.ahead_bytes > 0 {
-                let bytes = fill.done_bytes + fill.ahead_bytes;
-                let rate = u128::from(bytes) * 1000 / fill.running_for.as_millis().max(1);
-                progress
-                    .ranged_downloads
-                    .insert(fill.digest, (bytes, u64::try_from(rate).unwrap_or(u64::MAX)));
-            }
+        for fill in fills
+            .into_iter()
+            .filter(|fill| fill.source == Some(SourceName::Registry))
+        {
+            let rate = u128::from(fill.done_bytes + fill.ahead_bytes) * 1000 / fill.running_for.as_millis().max(1);
+            let download = progress.downloads.entry(fill.digest).or_default();
+            (download.ready_bytes, download.ahead_bytes) = (fill.done_bytes, fill.ahead_bytes);
+            download.bytes_per_second = u64::try_from(rate).unwrap_or(u64::MAX);
         }
         progress
     }

@@ -21,9 +21,21 @@ pub type ProxyStates = BTreeMap<String, ProxyState>;
 #[non_exhaustive]
 pub struct Progress {
     pub proxies: ProxyStates,
-    /// The blobs that the node downloads in parallel ranges, each with the bytes that have arrived and their average rate.
-    /// A client gets these bytes only once the gaps between them are closed.
-    pub ranged_downloads: BTreeMap<Digest, (u64, u64)>,
+    /// The blobs that the node is downloading from their registries.
+    pub downloads: BTreeMap<Digest, Download>,
+}
+
+/// A cache node's download of a blob.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Download {
+    /// The bytes that a client can get.
+    pub ready_bytes: u64,
+    /// The bytes that parallel ranges have delivered beyond a gap.
+    pub ahead_bytes: u64,
+    /// The average rate of both together.
+    pub bytes_per_second: u64,
 }
 
 /// The state of one proxy.
@@ -51,7 +63,7 @@ pub struct RunningPull {
     /// The size of the image, which is an upper bound: the client may already have some layers. `None` if the client has
     /// not requested the manifest.
     pub bytes_total: Option<u64>,
-    /// The rate and the limit since the proxy's last report.
+    /// The rate and the limit since the proxy's last report. For a download in parallel ranges, the rate is its average.
     pub bytes_per_second: u64,
     pub limit: Limit,
     /// The blobs of the open requests with the bytes that were sent of each, unless the proxy fetches one from its registry
@@ -85,7 +97,7 @@ pub fn merge(reports: impl IntoIterator<Item = Progress>) -> ProxyStates {
     let (mut states, mut downloads) = (Vec::new(), BTreeMap::new());
     for report in reports {
         states.extend(report.proxies);
-        downloads.extend(report.ranged_downloads);
+        downloads.extend(report.downloads);
     }
     // A later entry replaces an earlier one.
     states.sort_by_key(|(_, state)| Reverse(state.age_ms));
@@ -100,21 +112,29 @@ pub fn merge(reports: impl IntoIterator<Item = Progress>) -> ProxyStates {
 }
 
 impl RunningPull {
-    /// Counts what the registry has sent ahead, if the pull waits for the registry.
-    fn add_downloads(&mut self, downloads: &BTreeMap<Digest, (u64, u64)>) {
-        let blobs = std::mem::take(&mut self.open_blobs).into_iter();
-        let ahead = blobs.filter_map(|(blob, sent)| {
-            downloads
-                .get(&blob)
-                .map(|(bytes, rate)| (bytes.saturating_sub(sent), *rate))
-        });
-        let sum = ahead.reduce(|one, other| (one.0.saturating_add(other.0), one.1.saturating_add(other.1)));
-        if let (Some((bytes, rate)), Limit::Registry) = (sum, self.limit) {
-            self.bytes_done = self
+    /// Corrects a pull that seems to wait for the registry, by what the cache nodes have downloaded of its open blobs.
+    fn add_downloads(&mut self, downloads: &BTreeMap<Digest, Download>) {
+        let blobs = std::mem::take(&mut self.open_blobs);
+        let known = Vec::from_iter(
+            blobs
+                .iter()
+                .filter_map(|(blob, sent)| Some((*sent, downloads.get(blob)?))),
+        );
+        let sum = |part: fn(&(u64, &Download)) -> u64| known.iter().map(part).fold(0, u64::saturating_add);
+        let (sent, rate) = (sum(|one| one.0), sum(|one| one.1.bytes_per_second));
+        let (ready, ahead) = (sum(|one| one.1.ready_bytes), sum(|one| one.1.ahead_bytes));
+        let ready_at_report = ready.saturating_sub(rate.saturating_mul(self.age_ms) / 1000);
+        if self.limit != Limit::Registry {
+            return;
+        }
+        // A client is always a little behind, and further just after a gap has closed.
+        if sent > 0 && ready_at_report / 2 > sent {
+            self.limit = Limit::Cache;
+        } else if ahead > 0 {
+            let bytes = self
                 .bytes_done
-                .saturating_add(bytes)
-                .min(self.bytes_total.unwrap_or(u64::MAX));
-            self.bytes_per_second = rate;
+                .saturating_add(ready.saturating_add(ahead).saturating_sub(sent));
+            (self.bytes_done, self.bytes_per_second) = (bytes.min(self.bytes_total.unwrap_or(u64::MAX)), rate);
             self.running_ms = self.running_ms.saturating_add(std::mem::take(&mut self.age_ms));
         }
     }
@@ -154,14 +174,32 @@ mod tests {
         }
     }
 
+    /// Returns the figures of a pull whose proxy had sent 100 bytes of its layer three seconds ago.
+    fn with_download(limit: &str, ready: u64, ahead: u64) -> String {
+        let blob = Digest::sha256(b"layer").to_string();
+        let pull = json!({"limit": limit, "bytes_done": 150, "bytes_per_second": 1, "running_ms": 9000, "open_blobs": {&blob: 100}});
+        let download = json!({"ready_bytes": ready, "ahead_bytes": ahead, "bytes_per_second": 50});
+        let states =
+            merged(&json!([{"proxies": {"n": {"age_ms": 3000, "running": [pull]}}}, {"downloads": {&blob: download}}]));
+        let pull = &states["n"].running[0];
+        format!(
+            "{} after {} at {}: {}",
+            pull.bytes_done,
+            pull.running_ms,
+            pull.bytes_per_second,
+            pull.limit.name()
+        )
+    }
+
     #[test]
     fn ranges_that_have_arrived_ahead_count_while_the_registry_is_the_limit() {
-        let blob = Digest::sha256(b"layer").to_string();
-        let pull = |limit| json!({"limit": limit, "bytes_done": 150, "bytes_per_second": 1, "running_ms": 9000, "open_blobs": {&blob: 100}});
-        let proxies = json!({"n": {"age_ms": 3000, "running": [pull("registry"), pull("node")]}});
-        let states = merged(&json!([{"proxies": proxies}, {"ranged_downloads": {&blob: [600, 50]}}]));
-        let figures = |pull: &RunningPull| (pull.bytes_done, pull.bytes_per_second, pull.running_ms, pull.age_ms);
-        let figures = Vec::from_iter(states["n"].running.iter().map(figures));
-        assert_eq!(figures, [(650, 50, 12_000, 0), (150, 1, 9000, 3000)]);
+        assert_eq!(with_download("registry", 250, 0), "150 after 9000 at 1: registry");
+        assert_eq!(with_download("registry", 250, 350), "650 after 12000 at 50: registry");
+        assert_eq!(with_download("node", 250, 350), "150 after 9000 at 1: node");
+    }
+
+    #[test]
+    fn cache_is_the_limit_if_its_download_is_far_ahead_of_the_proxy() {
+        assert_eq!(with_download("registry", 600, 350), "150 after 9000 at 1: cache");
     }
 }

@@ -47,8 +47,9 @@ struct State {
     bytes_total: Option<u64>,
     /// The bytes that were sent of each.
     open_blobs: BTreeMap<Digest, u64>,
-    /// Whether a request has ended while it waited for a backend. The client may then be pulling from its next host.
-    has_failed: bool,
+    /// The last blob whose request has ended while it waited for a backend. Until the client requests the blob again, it may be
+    /// pulling the blob from its next host.
+    failed_blob: Option<Digest>,
 }
 
 /// An open request of a pull. It counts as waiting for the source registry until its response says otherwise.
@@ -119,7 +120,7 @@ impl ImagePull {
             listed: HashSet::new(),
             bytes_total: None,
             open_blobs: BTreeMap::new(),
-            has_failed: false,
+            failed_blob: None,
         };
         Self {
             repository: repository.clone(),
@@ -131,7 +132,8 @@ impl ImagePull {
     fn report(&self, now: Instant) -> Option<RunningPull> {
         let mut state = self.lock();
         let mut pull = state.meter.read(now);
-        let has_ended_well = pull.bytes_done > 0 && !state.has_failed && state.meter.unused_for(now) < REPORTED_FOR;
+        let has_ended_well =
+            pull.bytes_done > 0 && state.failed_blob.is_none() && state.meter.unused_for(now) < REPORTED_FOR;
         if !state.meter.has_requests() && !has_ended_well {
             return None;
         }
@@ -152,7 +154,7 @@ impl State {
     /// Begins a new pull, unless a request is open: then a second client joins the first.
     fn restart_if_unused(&mut self, now: Instant) {
         if !self.meter.has_requests() {
-            (self.meter, self.has_failed) = (Meter::new(now), false);
+            (self.meter, self.failed_blob) = (Meter::new(now), None);
         }
     }
 }
@@ -161,6 +163,7 @@ impl OpenRequest {
     fn new(pull: &Arc<ImagePull>, blob: Option<&Digest>) -> Self {
         let (mut state, waits_for) = (pull.lock(), Limit::Registry);
         state.meter.change(None, Some(waits_for), Instant::now());
+        state.failed_blob.take_if(|failed| Some(&*failed) == blob);
         state.open_blobs.extend(blob.map(|blob| (blob.clone(), 0)));
         Self {
             pull: Arc::clone(pull),
@@ -170,8 +173,7 @@ impl OpenRequest {
     }
 
     /// Learns the size and the parts of the image from the answer to a request for `reference`.
-    pub(crate) fn found(mut self, reference: &ManifestReference, answer: &ManifestAnswer) {
-        self.sent(0);
+    pub(crate) fn found(self, reference: &ManifestReference, answer: &ManifestAnswer) {
         let (mut state, digest) = (self.pull.lock(), &answer.digest);
         if *reference == self.pull.reference && state.digest.as_ref() != Some(digest) {
             (state.digest, state.bytes_total) = (Some(digest.clone()), None);
@@ -216,9 +218,11 @@ impl Drop for OpenRequest {
     fn drop(&mut self) {
         let mut state = self.pull.lock();
         state.meter.change(Some(self.waits_for), None, Instant::now());
-        state.has_failed |= self.waits_for != Limit::Node;
         if let Some(blob) = &self.blob {
             state.open_blobs.remove(blob);
+            if self.waits_for != Limit::Node {
+                state.failed_blob = Some(blob.clone());
+            }
         }
     }
 }

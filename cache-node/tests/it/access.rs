@@ -185,8 +185,17 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
         let answer = other.get_document(&cluster.url(2), path, 65_536, SOON).await;
         assert_hidden(path, format!("{answer:?}").as_bytes());
     }
+    let running = r#"{"state": {"running": [{"image": "source.example/team/secret:1"}]}}"#;
+    let path = (&cluster.url(2), proto::recall::SYNC_PATH);
+    other.post_document(path, running.into(), 65_536, SOON).await.unwrap();
+    assert!(
+        get(&cluster.nodes[2].admin, "/running-pulls")
+            .await
+            .contains("(private)")
+    );
     for node in &cluster.nodes[1..] {
         for path in [
+            "/running-pulls",
             "/metrics",
             "/status",
             "/images",

@@ -58,9 +58,9 @@ async fn progress_counts_the_ranges_beyond_a_gap() {
     let digest = image.largest_blob().0;
     source.limit_rate(Some(1_000_000));
     let is_ahead = || async {
-        let arrived = node.report("/running-pulls").await["ranged_downloads"][digest.as_str()][0].as_u64()?;
-        let in_order = node.report("/status").await["fills"][0]["bytes_done"].as_u64()?;
-        (arrived > in_order).then_some(arrived)
+        let download = &node.report("/running-pulls").await["downloads"][digest.as_str()];
+        let (ready, ahead) = (download["ready_bytes"].as_u64()?, download["ahead_bytes"].as_u64()?);
+        (ahead > 0).then_some(ready + ahead)
     };
     let watch = async {
         let arrived = eventually(SOON, "bytes beyond a gap", is_ahead).await;

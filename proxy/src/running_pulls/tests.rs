@@ -144,4 +144,7 @@ async fn pull_with_a_refused_layer_is_not_reported_as_unpacking() {
     layer(&pulls, "config").sent(10);
     advance(2 * SECOND).await;
     assert_eq!(rows(&pulls), [""; 0]);
+    layer(&pulls, "large").sent(990);
+    advance(2 * SECOND).await;
+    assert_eq!(rows(&pulls), ["a.test/app:1 1000/1000 495/s idle"]);
 }
