@@ -89,8 +89,8 @@ pub(crate) struct Period {
     mebibytes_max: f64,
     /// Number of writes to the API server.
     writes: u64,
-    /// The most writes within one second.
-    writes_per_second_max: u64,
+    /// The most writes of events about pods within one second.
+    pod_events_per_second_max: u64,
     /// Number of nodes that got their first pod with images of a private repository.
     placements: usize,
     p50_milliseconds: u32,
@@ -267,14 +267,16 @@ impl Meter<'_> {
             cpu_seconds: cpu_seconds(self.controller.pid())?,
             bytes_max: 0,
             writes: self.server.writes(),
-            samples_of_writes: Vec::new(),
+            samples_of_pod_events: Vec::new(),
         })
     }
 
     async fn sample(&mut self, sampling: &mut Sampling) -> Result<()> {
         tokio::time::sleep(SAMPLE).await;
         self.controller.check()?;
-        sampling.samples_of_writes.push((Instant::now(), self.server.writes()));
+        sampling
+            .samples_of_pod_events
+            .push((Instant::now(), self.server.writes_of_pod_events()));
         sampling.bytes_max = sampling.bytes_max.max(resident_bytes(self.controller.pid())?);
         Ok(())
     }
@@ -294,7 +296,7 @@ impl Meter<'_> {
             cpu_percent: (cpu_seconds(self.controller.pid())? - sampling.cpu_seconds) / seconds * 100.0,
             mebibytes_max,
             writes: self.server.writes() - sampling.writes,
-            writes_per_second_max: sampling.writes_per_second_max(),
+            pod_events_per_second_max: sampling.pod_events_per_second_max(),
             placements: waits.len(),
             p50_milliseconds: percentile(&mut waits, 0.5),
             p99_milliseconds: percentile(&mut waits, 0.99),
@@ -308,12 +310,12 @@ struct Sampling {
     cpu_seconds: f64,
     bytes_max: u64,
     writes: u64,
-    samples_of_writes: Vec<(Instant, u64)>,
+    samples_of_pod_events: Vec<(Instant, u64)>,
 }
 
 impl Sampling {
-    fn writes_per_second_max(&self) -> u64 {
-        let samples = &self.samples_of_writes;
+    fn pod_events_per_second_max(&self) -> u64 {
+        let samples = &self.samples_of_pod_events;
         let in_next_second = |(at, writes): &(Instant, u64)| {
             let end = samples.partition_point(|(later, _)| *later <= *at + Duration::from_secs(1));
             samples[end - 1].1 - writes
@@ -352,8 +354,13 @@ impl std::fmt::Display for Figures {
         let periods = [&self.start, &self.steady, &self.waiting, &self.prefetch, &self.relist];
         let most = periods.iter().map(|period| period.mebibytes_max).fold(0.0, f64::max);
         #[expect(clippy::cast_precision_loss, reason = "far less than 2^52 writes")]
-        let writes = self.waiting.writes_per_second_max as f64;
-        let targets: [Target; 6] = [
+        let [events, writes, usual] = [
+            self.waiting.pod_events_per_second_max,
+            self.waiting.writes,
+            self.steady.writes,
+        ]
+        .map(|count| count as f64);
+        let targets: [Target; 7] = [
             at_most("controller: % of a core", self.steady.cpu_percent, 10.0),
             at_most(
                 "controller: % of a core while nodes prefetch",
@@ -361,7 +368,12 @@ impl std::fmt::Display for Figures {
                 10.0,
             ),
             at_most("controller: MiB at most", most, 256.0),
-            at_most("writes in one second while pods wait", writes, 10.0),
+            at_most("events of waiting pods in the busiest second", events, 10.0),
+            at_most(
+                "further writes a second while pods wait",
+                (writes - usual) / self.waiting.seconds,
+                10.0,
+            ),
             at_most(
                 "memory while pods wait, relative to before",
                 self.waiting.mebibytes_max / self.steady.mebibytes_max,

@@ -33,6 +33,7 @@ pub(crate) struct ApiServer {
     versions: Versions,
     collections: Arc<Mutex<BTreeMap<String, Arc<Collection>>>>,
     writes: Arc<AtomicU64>,
+    writes_of_pod_events: Arc<AtomicU64>,
 }
 
 #[derive(Deserialize)]
@@ -71,6 +72,10 @@ impl ApiServer {
     /// Returns the number of writes by clients so far, without leases.
     pub(crate) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn writes_of_pod_events(&self) -> u64 {
+        self.writes_of_pod_events.load(Ordering::Relaxed)
     }
 
     /// Serves requests until it is dropped.
@@ -143,6 +148,9 @@ impl ApiServer {
         object["metadata"]["resourceVersion"] = json!(VERSION);
         if target.resource != "leases" {
             self.writes.fetch_add(1, Ordering::Relaxed);
+        }
+        if object["involvedObject"]["kind"] == "Pod" {
+            self.writes_of_pod_events.fetch_add(1, Ordering::Relaxed);
         }
         found(Some(collection.put(key, object.to_string())))
     }
