@@ -43,6 +43,12 @@ fn notice(view: &View<'_>, node: &TaintedNode, prefetches: &Awaited<'_>) -> Opti
         return Some(Notice::warning("StartupIncomplete", text));
     }
     let Some(problem) = problem.or_else(|| prefetches.problem(&node.name)) else {
+        if let Some(name) = prefetches.inactive() {
+            let text = format!(
+                "{removed}, although the Prefetch {name} is missing, paused or invalid: see kubectl get prefetches"
+            );
+            return Some(Notice::warning("StartupIncomplete", text));
+        }
         let text = format!(
             "{removed}: pods pull through the cache{}",
             prefetches.remark(&node.name)

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use oci::rewritten::name_end;
 use proto::report::OnlyCopyReason;
 use proto::v1::ImageState;
 use reports::text::short_digest;
@@ -73,7 +72,7 @@ fn event(state: &State, key: &PodKey, at: usize, now: Timestamp) -> Option<PodEv
         .ok()
         .filter(|image| state.may_know(&key.namespace, image))?;
     let cached = state.image_states.get(&image)?;
-    if pinned.is_some_and(|digest| !cached.frozen || digest != cached.digest || name_end(name) == name.len()) {
+    if pinned.is_some_and(|digest| !cached.frozen || digest != cached.digest) {
         return None;
     }
     Some(PodEvent {

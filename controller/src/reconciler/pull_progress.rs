@@ -105,9 +105,15 @@ fn awaited_pull<'a>(
         let image = named.image.as_ref().filter(|_| named.waiting != Waiting::No)?;
         let name = image.to_string();
         let pull = pulls.iter().find(|pull| pull.image == name)?;
-        // A container also waits for a volume, or while an init container runs.
-        let mut on_node = state.pods.on_node(&pod.node).flat_map(|(_, pod)| &pod.images);
-        let mut has_arrived = || on_node.any(|other| other.image == named.image && other.image_id.is_some());
+        // A container also waits for a volume, or while an init container runs. With `Always`, another pod may run an earlier
+        // image of the tag.
+        let runs_it = |pod: &PodFacts| {
+            pod.images
+                .iter()
+                .any(|other| other.image == named.image && other.image_id.is_some())
+        };
+        let has_arrived =
+            || runs_it(pod) || !named.is_always_pulled && state.pods.on_node(&pod.node).any(|(_, pod)| runs_it(pod));
         let is_over = pull.is_idle && (named.waiting == Waiting::PullFailed || has_arrived());
         let is_long = Duration::from_millis(pull.running_ms.saturating_add(pull.age_ms)) >= EVENT_AFTER;
         (is_long && !is_over && state.may_know(&key.namespace, image)).then_some((named, pull))

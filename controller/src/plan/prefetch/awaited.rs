@@ -56,14 +56,19 @@ impl<'a> Awaited<'a> {
         })
     }
 
-    /// Returns the end of a sentence about the named Prefetches that the node has not waited for, or an empty text.
+    /// Returns a named Prefetch that no node can wait for.
+    pub(in crate::plan) fn inactive(&self) -> Option<&String> {
+        let is_active = |name: &String| self.views.iter().flatten().any(|view| view.wanted.name == *name);
+        self.names.iter().find(|name| !is_active(name))
+    }
+
+    /// Returns the end of a sentence about the named Prefetches that do not select the node, or an empty text.
     pub(in crate::plan) fn remark(&self, node: &str) -> String {
-        let remark = |name: &String| match self.views.iter().flatten().find(|view| view.wanted.name == *name) {
-            None => format!("; the Prefetch {name} is missing, paused or invalid"),
-            Some(view) if self.node(node).is_some_and(|node| view.selects(node)) => String::new(),
-            Some(_) => format!("; the Prefetch {name} does not select the node"),
-        };
-        self.names.iter().map(remark).collect()
+        let (node, views) = (self.node(node), self.views.iter().flatten());
+        let others = views.filter(|view| !node.is_some_and(|node| view.selects(node)));
+        others
+            .map(|view| format!("; the Prefetch {} does not select the node", view.wanted.name))
+            .collect()
     }
 
     fn node(&self, name: &str) -> Option<&NodeView<'a>> {

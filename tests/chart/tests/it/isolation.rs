@@ -168,6 +168,7 @@ fn controllers_have_only_the_permissions_they_need() {
         "* /namespaces : list,watch",
         "* /persistentvolumes : get",
         "* events.k8s.io/events : get,create,patch",
+        "* /events : create,patch",
         "* kuik.enix.io/cachedimages : get,list,watch,create,patch",
         "* kuik.enix.io/repositories : get,list,watch,create,patch",
         "* kuik.enix.io/cachedimages : delete",

@@ -59,6 +59,8 @@ fn values_that_cannot_work_are_refused() {
         ("key=example.com/kuik:NoSchedule", "without a value or an effect"),
         ("key=node.kubernetes.io/not-ready", "Kubernetes itself manages"),
         ("timeout=5 minutes", "such as 90s or 5m"),
+        ("timeout=300", "such as 90s or 5m"),
+        ("timeout=0s", "above zero"),
         ("prefetches={models}", "set prefetch.enabled"),
     ] {
         let values = format!("startupTaint.enabled=true,startupTaint.{value}");

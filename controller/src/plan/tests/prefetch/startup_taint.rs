@@ -103,7 +103,7 @@ fn node_does_not_wait_for_a_cache_that_is_down() {
 
 #[test]
 fn named_prefetch_runs_first_and_holds_the_taint() {
-    let mut world = joined(&["models", "elsewhere", "mistyped"]);
+    let mut world = joined(&["models", "elsewhere"]);
     world.apply("all", json!({"images": [C]}));
     world.apply(
         "elsewhere",
@@ -116,11 +116,7 @@ fn named_prefetch_runs_first_and_holds_the_taint() {
     world.pull_next("n0");
     assert_eq!(removal(&world), None);
     world.pull_next("n0");
-    assert_removed(
-        &world,
-        COMPLETE,
-        "the Prefetch elsewhere does not select the node; the Prefetch mistyped is missing",
-    );
+    assert_removed(&world, COMPLETE, "the Prefetch elsewhere does not select the node");
     world
         .state
         .apply(Change::TaintedNode(WatchEvent::Deleted("n0".to_owned())));
@@ -137,4 +133,11 @@ fn prefetch_that_cannot_finish_is_named_at_the_deadline() {
     assert_removed(&world, INCOMPLETE, "lacks a.test/unknown:1 of the Prefetch models");
     world.cache("a.test/unknown:1", |image| image.private = true);
     assert_removed(&world, INCOMPLETE, "lacks a private image of the Prefetch models");
+}
+
+#[test]
+fn mistyped_prefetch_is_a_warning_and_delays_no_node() {
+    let mut world = joined(&["modles"]);
+    connect(&mut world, false);
+    assert_removed(&world, INCOMPLETE, "the Prefetch modles is missing");
 }
