@@ -36,9 +36,10 @@ const LAYERS: &[(&str, u8)] = &[
     ("sim", 6),
     ("kubernetes-e2e", 6),
     ("chart-tests", 6),
-    ("parsers", 6),
     ("xtask", 6),
     ("suite", 7),
+    // Fuzzes the parsers of `kuik` too.
+    ("parsers", 7),
     // Measures the clusters that e2e starts.
     ("bench", 7),
 ];
