@@ -95,6 +95,7 @@ pub(crate) struct Period {
     placements: usize,
     p50_milliseconds: u32,
     p99_milliseconds: u32,
+    milliseconds_max: u32,
 }
 
 /// The results of a run.
@@ -300,6 +301,7 @@ impl Meter<'_> {
             placements: waits.len(),
             p50_milliseconds: percentile(&mut waits, 0.5),
             p99_milliseconds: percentile(&mut waits, 0.99),
+            milliseconds_max: percentile(&mut waits, 1.0),
         })
     }
 }
@@ -360,7 +362,7 @@ impl std::fmt::Display for Figures {
             self.steady.writes,
         ]
         .map(|count| count as f64);
-        let targets: [Target; 7] = [
+        let targets: [Target; 8] = [
             at_most("controller: % of a core", self.steady.cpu_percent, 10.0),
             at_most(
                 "controller: % of a core while nodes prefetch",
@@ -383,6 +385,11 @@ impl std::fmt::Display for Figures {
                 "delay until the cache nodes know a pod, p99 ms",
                 f64::from(self.steady.p99_milliseconds),
                 200.0,
+            ),
+            at_most(
+                "the same during a relist, most ms",
+                f64::from(self.relist.milliseconds_max),
+                2000.0,
             ),
         ];
         targets.iter().try_for_each(|target| write!(f, "{target}"))

@@ -4,6 +4,7 @@
 //! and the output shows the medians. Clients and servers share the machine's cores, so only the ratios can be compared
 //! with other machines.
 
+mod against_floor;
 mod archives;
 mod caches;
 mod certificate;
@@ -14,6 +15,7 @@ mod controller;
 mod distribution;
 mod expiry;
 mod far;
+mod floor;
 mod generated;
 mod image;
 mod machine;
@@ -77,6 +79,10 @@ enum Command {
     Expiry(expiry::Plan),
     /// Benchmark first pulls from a far registry against direct pulls, distribution and zot
     Far(far::Plan),
+    /// Benchmark only cached pulls, against the least work that they need
+    Floor(against_floor::Plan),
+    #[command(subcommand, hide = true)]
+    ServeFloor(floor::Half),
     /// Benchmark the replicated metadata against etcd
     Metadata(metadata::Plan),
     /// Benchmark the planning of an eviction among 100,000 images against 10,000
@@ -116,6 +122,11 @@ fn main() -> Result<()> {
             let figures = scratch::run_with_temporary_files(move || far::run(&plan))?;
             return report(&figures, Path::new("bench-far.json"));
         }
+        Some(Command::Floor(plan)) => {
+            let figures = scratch::run_with_temporary_files(move || against_floor::run(plan))?;
+            return report(&figures, Path::new("bench-floor.json"));
+        }
+        Some(Command::ServeFloor(half)) => return floor::serve(&half),
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
         Some(Command::Planning) => return report(&planning::run()?, Path::new("bench-planning.json")),
         Some(Command::Readme) => return write_plot(&readme::svg()?, &readme::path()),

@@ -6,6 +6,7 @@ use anyhow::Result;
 use clap::{Args, value_parser};
 use serde::Serialize;
 
+use crate::against_floor::Rounds;
 use crate::connection::Method;
 use crate::contender::{Contender, Contenders, Memory, Role};
 use crate::rate::{self, Rate};
@@ -64,11 +65,11 @@ pub(crate) struct Figures {
 /// The results of each round.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Samples {
-    pub(crate) blob: Vec<Throughput>,
+    #[serde(flatten)]
+    pub(crate) pulls: Rounds,
     get: Vec<Rate>,
     head: Vec<Rate>,
     pub(crate) by_tag: Vec<Rate>,
-    pub(crate) crowd: Vec<Throughput>,
     pub(crate) crowd_memory: Vec<Memory>,
 }
 
@@ -79,31 +80,33 @@ pub(crate) async fn run(contenders: &Contenders, plan: &Plan) -> Result<Vec<Figu
         eprintln!("verifying the data of {}", contender.name);
         throughput::verify(contender, image).await?;
     }
-    // Otherwise the kernel would write the blob's replicas during the first round.
-    rustix::fs::sync();
+    contenders.wait_idle()?;
     let duration = Duration::from_secs_f64(plan.seconds);
     let mut samples = vec![Samples::default(); all.len()];
     for round in 1..=plan.rounds {
-        eprintln!("one blob, round {round} of {}", plan.rounds);
-        for (contender, samples) in all.iter().zip(&mut samples) {
-            samples.blob.push(throughput::alone(contender, image).await?);
-        }
-    }
-    for round in 1..=plan.rounds {
         eprintln!(
-            "manifests and {} pulls at once, round {round} of {}",
+            "one pull and {} at once, round {round} of {}",
             throughput::CROWD,
             plan.rounds
         );
+        for (contender, samples) in all.iter().zip(&mut samples) {
+            samples.pulls.blob.push(throughput::alone(contender, image).await?);
+        }
+        for (contender, samples) in all.iter().zip(&mut samples) {
+            samples.pulls.crowd.push(throughput::in_crowd(contender, image).await?);
+        }
+    }
+    for round in 1..=plan.rounds {
+        eprintln!("manifests and memory, round {round} of {}", plan.rounds);
         for (contender, samples) in all.iter().zip(&mut samples) {
             let (by_digest, by_tag) = (contender.manifest_url(image), contender.tag_url());
             let measure = |request| rate::measure(contender, request, plan.connections.into(), duration);
             samples.get.push(measure((Method::Get, &by_digest)).await?);
             samples.head.push(measure((Method::Head, &by_digest)).await?);
             samples.by_tag.push(measure((Method::Get, &by_tag)).await?);
-            let (crowd, memory) = throughput::in_crowd(contender, image).await?;
-            samples.crowd.push(crowd);
-            samples.crowd_memory.push(memory);
+            samples
+                .crowd_memory
+                .push(throughput::crowd_memory(contender, image).await?);
         }
     }
     eprintln!("memory after {REST:?} of rest");
@@ -118,13 +121,13 @@ fn figures(contender: &Contender, samples: Samples) -> Result<Figures> {
     Ok(Figures {
         name: contender.name,
         role: contender.role,
-        blob: Throughput::median(&samples.blob),
+        blob: Throughput::median(&samples.pulls.blob),
         get: Rate::median(&samples.get),
         head: Rate::median(&samples.head),
         by_tag: Rate::median(&samples.by_tag),
         idle_mebibytes: contender.idle_mebibytes,
         mebibytes_after: contender.memory()?.front_mebibytes,
-        crowd: Throughput::median(&samples.crowd),
+        crowd: Throughput::median(&samples.pulls.crowd),
         crowd_memory: samples
             .crowd_memory
             .iter()

@@ -66,10 +66,16 @@ fn panels(report: &Report) -> Vec<Panel> {
     };
     let panels = [
         warm("One blob, GB/s", |row| {
-            row.rounds.blob.iter().map(|round| round.gigabytes_per_second).collect()
+            row.rounds
+                .pulls
+                .blob
+                .iter()
+                .map(|round| round.gigabytes_per_second)
+                .collect()
         }),
         warm("CPU seconds per GiB (less is better)", |row| {
             row.rounds
+                .pulls
                 .blob
                 .iter()
                 .map(|round| round.cpu_seconds_per_gibibyte)
@@ -84,6 +90,7 @@ fn panels(report: &Report) -> Vec<Panel> {
         }),
         warm(&format!("{CROWD} pulls at once, GB/s"), |row| {
             row.rounds
+                .pulls
                 .crowd
                 .iter()
                 .map(|round| round.gigabytes_per_second)
@@ -91,6 +98,7 @@ fn panels(report: &Report) -> Vec<Panel> {
         }),
         warm(&format!("{CROWD} pulls, CPU seconds per GiB (less is better)"), |row| {
             row.rounds
+                .pulls
                 .crowd
                 .iter()
                 .map(|round| round.cpu_seconds_per_gibibyte)

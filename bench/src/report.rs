@@ -4,9 +4,10 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::against_floor;
 use crate::caches::NODES;
 use crate::cold::ColdFigures;
-use crate::contender::Role;
+use crate::contender::{PROXIES, Role};
 use crate::machine::Machine;
 use crate::measure::{Figures, Plan};
 use crate::runtime_pulls::{self, RuntimePulls};
@@ -35,22 +36,31 @@ pub(crate) struct Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "\n{}", self.machine)?;
-        let titles = ["GB/s", "CPU s/GiB", "idle MiB", "after MiB"];
+        let titles = ["GB/s", "CPU s/GiB", "of the front", "idle MiB", "after MiB"];
         self.table(f, "one blob", titles, |row| {
             let blob = row.blob;
             [
                 blob.gigabytes_per_second,
                 blob.cpu_seconds_per_gibibyte,
+                blob.front_cpu_seconds_per_gibibyte,
                 row.idle_mebibytes,
                 row.mebibytes_after,
             ]
         })?;
-        let titles = ["GB/s", "CPU s/GiB", "clients' CPU", "peak MiB", "MiB behind"];
+        let titles = [
+            "GB/s",
+            "CPU s/GiB",
+            "of the front",
+            "clients' CPU",
+            "peak MiB",
+            "MiB behind",
+        ];
         self.table(f, &format!("{CROWD} pulls at once"), titles, |row| {
             let (crowd, memory) = (row.crowd, row.crowd_memory);
             [
                 crowd.gigabytes_per_second,
                 crowd.cpu_seconds_per_gibibyte,
+                crowd.front_cpu_seconds_per_gibibyte,
                 crowd.client_cpu_seconds_per_gibibyte,
                 memory.front_mebibytes,
                 memory.behind_mebibytes,
@@ -65,11 +75,20 @@ impl fmt::Display for Report {
         self.containerd_table(f)?;
         writeln!(
             f,
-            "\nPods pull through \"kuik proxy, TLS\". \"after\" is after the load; \"behind\" is the largest other process."
+            "\nPods pull as in the row \"kuik\". It has {PROXIES} proxies, like the floor.\n\
+             The \"front\" is what the clients connect to; \"after\" is after the load; \"behind\" is the largest other process."
         )?;
         writeln!(f)?;
         let cold = self.cold.iter().flat_map(cold_targets);
-        let mut targets = targets(&self.warm).into_iter().chain(cold);
+        let pulls = |role| {
+            self.warm
+                .iter()
+                .find(|row| row.role == role)
+                .map(|row| &row.rounds.pulls)
+        };
+        let both = pulls(Role::ProxyTls).zip(pulls(Role::Floor)).into_iter();
+        let floor = both.flat_map(|(kuik, floor)| against_floor::targets(kuik, floor));
+        let mut targets = floor.chain(targets(&self.warm)).chain(cold);
         targets.try_for_each(|target| write!(f, "{target}"))
     }
 }
@@ -110,7 +129,7 @@ impl Report {
     }
 }
 
-fn table<const N: usize>(
+pub(crate) fn table<const N: usize>(
     f: &mut fmt::Formatter<'_>,
     name: &str,
     titles: [&str; N],
@@ -191,10 +210,14 @@ fn targets(figures: &[Figures]) -> Vec<Target> {
     let to_lowest = |value: fn(&Figures) -> f64| value(node) / rivals().map(value).fold(f64::MAX, f64::min);
     let speed = |row: &Figures| row.blob.gigabytes_per_second;
     let cpu = |row: &Figures| row.blob.cpu_seconds_per_gibibyte;
+    let proxies = figures
+        .iter()
+        .filter(|row| [Role::ProxyTls, Role::OneProxyTls].contains(&row.role));
+    let most = |value: fn(&Figures) -> f64| proxies.clone().map(value).fold(0.0, f64::max);
     let node_peak = node
         .crowd_memory
         .front_mebibytes
-        .max(proxy.crowd_memory.behind_mebibytes);
+        .max(most(|row| row.crowd_memory.behind_mebibytes));
     vec![
         at_least("proxy: blob throughput / nginx pair", speed(proxy) / speed(pair), 1.0),
         at_most("proxy: CPU per GiB / nginx pair", cpu(proxy) / cpu(pair), 1.2),
@@ -208,10 +231,14 @@ fn targets(figures: &[Figures]) -> Vec<Target> {
         at_most("proxy: idle MiB", proxy.idle_mebibytes, 10.0),
         at_most(
             "proxy: MiB with many pulls at once",
-            proxy.crowd_memory.front_mebibytes,
+            most(|row| row.crowd_memory.front_mebibytes),
             32.0,
         ),
-        at_most("proxy: MiB at rest after the load", proxy.mebibytes_after, 10.0),
+        at_most(
+            "proxy: MiB at rest after the load",
+            most(|row| row.mebibytes_after),
+            10.0,
+        ),
         at_most("node: idle MiB", node.idle_mebibytes, 40.0),
         at_most("node: MiB with many pulls at once", node_peak, 64.0),
         at_most("node: MiB at rest after the load", node.mebibytes_after, 40.0),
@@ -235,6 +262,7 @@ mod tests {
         let blob = Throughput {
             gigabytes_per_second: factor,
             cpu_seconds_per_gibibyte: 1.0 / factor,
+            front_cpu_seconds_per_gibibyte: 0.5 / factor,
             client_cpu_seconds_per_gibibyte: 0.5,
         };
         Figures {

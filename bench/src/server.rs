@@ -9,7 +9,7 @@ use anyhow::Result;
 use e2e::{Process, cpu_seconds, http, wait, with_children};
 use testkit::free_port;
 
-const START_DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const START_DEADLINE: Duration = Duration::from_secs(20);
 
 /// The address of a server.
 #[derive(Clone, Copy, Debug)]

@@ -1,13 +1,9 @@
 //! Starts nginx as a file server, and as a proxy with TLS to a second file server.
 
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use anyhow::Result;
 
-use anyhow::{Context, Result};
-
-use super::{Contender, Contenders, Role, TAG};
+use super::{Contender, Contenders, Role};
 use crate::certificate::Certificate;
-use crate::image::REPOSITORY;
 use crate::nginx::{self, KEEP_ALIVE};
 use crate::server::Address;
 
@@ -19,7 +15,7 @@ const TLS_PROXY: &str = "proxy_ssl_protocols TLSv1.3; proxy_http_version 1.1; pr
 
 impl Contenders {
     pub(super) fn start_nginx(&mut self, certificate: &Certificate) -> Result<()> {
-        let files = format!("root {:?}; default_type application/octet-stream;", self.link_files()?);
+        let files = format!("root {:?}; default_type application/octet-stream;", self.files());
         let [plain, tls, proxy] = [false, true, false].map(Address::free);
         let pid = self.run_nginx(plain, &format!("server {{ listen {}; {files} }}", plain.authority()))?;
         self.all.push(Contender::new("nginx", Role::Limit, &plain.url(), pid)?);
@@ -43,22 +39,6 @@ impl Contenders {
         Ok(())
     }
 
-    /// Creates a directory with links to the image's files in the storage of docker-registry.
-    fn link_files(&self) -> Result<PathBuf> {
-        let (root, image) = (self.directory.path().join("www"), &self.image);
-        for (kind, name, digest) in [
-            ("blobs", image.layers[0].digest.as_str(), &image.layers[0].digest),
-            ("blobs", image.layers[1].digest.as_str(), &image.layers[1].digest),
-            ("manifests", image.manifest.as_str(), &image.manifest),
-            ("manifests", TAG, &image.manifest),
-        ] {
-            let folder = root.join("v2").join(REPOSITORY).join(kind);
-            std::fs::create_dir_all(&folder).context("create nginx's files")?;
-            symlink(stored(&self.source.storage(), digest), folder.join(name)).context("link nginx's files")?;
-        }
-        Ok(root)
-    }
-
     /// Starts nginx with these sections in its section `http`, and returns its process id.
     fn run_nginx(&mut self, address: Address, sections: &str) -> Result<u32> {
         let process = nginx::start(address, sections, self.directory.path())?;
@@ -66,14 +46,4 @@ impl Contenders {
         self.processes.push(process);
         Ok(pid)
     }
-}
-
-/// Returns the path of a blob in the storage of docker-registry.
-fn stored(storage: &Path, digest: &oci::Digest) -> PathBuf {
-    let encoded = digest.encoded();
-    storage
-        .join("docker/registry/v2/blobs/sha256")
-        .join(&encoded[..2])
-        .join(encoded)
-        .join("data")
 }

@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::objects::NAMESPACE;
-use super::store::{Collection, VERSION, Versions};
+use super::store::{Collection, Selection, VERSION, Versions};
 
 /// Duration of a watch without a timeout.
 const WATCH_DEFAULT: Duration = Duration::from_secs(300);
@@ -48,6 +48,16 @@ struct Parameters {
     after: Option<String>,
     resource_version: Option<String>,
     timeout_seconds: Option<u64>,
+    field_selector: Option<String>,
+}
+
+impl Parameters {
+    fn selection(&self) -> Selection {
+        match self.field_selector.as_deref() {
+            Some("status.phase=Pending") => Selection::Pending,
+            _ => Selection::All,
+        }
+    }
 }
 
 /// The resource or object in the path of a request.
@@ -160,7 +170,12 @@ fn list(collection: &Collection, target: &Target, parameters: &Parameters) -> Re
     let limit = parameters.limit.unwrap_or(usize::MAX);
     // All pages have the version of the first one, so a watch continues from there.
     let before = parameters.after.as_deref().and_then(|after| after.split_once(' '));
-    let page = collection.list(&target.prefix, before.map(|(_, last)| last), limit);
+    let page = collection.list(
+        &target.prefix,
+        before.map(|(_, last)| last),
+        limit,
+        parameters.selection(),
+    );
     let version = before.map_or_else(|| page.version.to_string(), |(version, _)| version.to_owned());
     let after = page.last.map(|last| format!("{version} {last}"));
     let metadata = json!({"resourceVersion": version, "continue": after.unwrap_or_default()});
@@ -176,13 +191,14 @@ fn watch(collection: Arc<Collection>, parameters: &Parameters) -> Response {
         .as_deref()
         .and_then(|version| version.parse().ok());
     let ends = Instant::now() + parameters.timeout_seconds.map_or(WATCH_DEFAULT, Duration::from_secs);
+    let selection = parameters.selection();
     let events = stream::unfold(version, move |version| {
         let collection = Arc::clone(&collection);
         async move {
             let since = version?;
             loop {
                 let changed = collection.changed();
-                match collection.events(since) {
+                match collection.events(since, selection) {
                     Ok((_, events)) if events.is_empty() => {}
                     Ok((last, events)) => {
                         return Some((Ok::<_, std::io::Error>(Bytes::from(events.concat())), Some(last)));

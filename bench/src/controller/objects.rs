@@ -187,7 +187,7 @@ impl Pod {
             })
         };
         json!({
-            "phase": if self.stage < Stage::Running { "Pending" } else { "Running" },
+            "phase": if self.is_pending() { "Pending" } else { "Running" },
             "conditions": [
                 condition("PodReadyToStartContainers", runs), condition("Initialized", true), condition("Ready", is_ready),
                 condition("ContainersReady", is_ready), condition("PodScheduled", true),
@@ -200,13 +200,17 @@ impl Pod {
 }
 
 impl Object for Pod {
+    fn is_pending(&self) -> bool {
+        self.stage < Stage::Running
+    }
+
     fn json(&self, version: u64) -> String {
         let deployment = self.deployment;
         let original = |name: &str| original_image_key(ImageField::Container, name);
         let mut object = json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {
-                "name": self.name(), "namespace": deployment.namespace(), "uid": format!("pod-{}", self.number),
+                "name": self.name(), "namespace": deployment.namespace(), "uid": format!("00000000-0000-4000-8000-{:012x}", self.number),
                 "resourceVersion": version.to_string(), "creationTimestamp": CREATED,
                 "labels": {"app.kubernetes.io/name": deployment.name(), "pod-template-hash": "5d4f8c7b9d", LABEL_MANAGED: "true"},
                 "annotations": {

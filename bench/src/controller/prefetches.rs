@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::Size;
 use super::api_server::{ApiServer, PREFETCH_PODS};
 use super::objects::NAMESPACE;
-use super::store::VERSION;
+use super::store::{Selection, VERSION};
 
 const IMAGES_PER_PREFETCH: u32 = 5;
 const CONTAINER_TIME: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(super) async fn run(size: Size, server: &ApiServer) {
     let (pods, all_pods) = (server.collection(PREFETCH_PODS), server.collection("pods"));
     loop {
         tokio::time::sleep(CONTAINER_TIME).await;
-        for pod in pods.list("", None, usize::MAX).items {
+        for pod in pods.list("", None, usize::MAX, Selection::All).items {
             let mut pod: Value = serde_json::from_str(&pod).unwrap_or_default();
             let key = format!("{NAMESPACE}/{}", pod["metadata"]["name"].as_str().unwrap_or_default());
             // The watch of all pods sees prefetch pods too.
@@ -73,7 +73,10 @@ fn run_next_container(pod: &mut Value) -> bool {
 
 /// Returns the number of pairs of a node and an image that the statuses report as done.
 pub(super) fn n_pulled(server: &ApiServer) -> u64 {
-    let objects = server.collection("prefetches").list("", None, usize::MAX).items;
+    let objects = server
+        .collection("prefetches")
+        .list("", None, usize::MAX, Selection::All)
+        .items;
     let objects = objects
         .iter()
         .filter_map(|object| serde_json::from_str::<Value>(object).ok());

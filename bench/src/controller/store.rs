@@ -14,6 +14,24 @@ const EVENTS_MAX: usize = 100_000;
 pub(crate) trait Object: Send + 'static {
     /// Returns the object as JSON.
     fn json(&self, version: u64) -> String;
+
+    /// Whether it is a pod in the phase `Pending`.
+    fn is_pending(&self) -> bool {
+        false
+    }
+}
+
+/// The objects that a list or a watch is about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Selection {
+    All,
+    Pending,
+}
+
+impl Selection {
+    fn includes(self, is_pending: bool) -> bool {
+        self == Self::All || is_pending
+    }
 }
 
 /// Placeholder for the version in objects that are stored as JSON.
@@ -53,7 +71,8 @@ pub(crate) struct Collection {
 #[derive(Default)]
 struct State {
     objects: BTreeMap<String, (u64, Box<dyn Object>)>,
-    events: VecDeque<(u64, Bytes)>,
+    /// Each with its version, and whether its object is pending.
+    events: VecDeque<(u64, bool, Bytes)>,
     /// Version of the last deleted event.
     compacted: u64,
     /// Version of the last change.
@@ -98,12 +117,12 @@ impl Collection {
     pub(crate) fn put(&self, key: String, object: impl Object) -> String {
         let mut state = self.state();
         let version = self.versions.next();
-        let json = object.json(version);
+        let (json, is_pending) = (object.json(version), object.is_pending());
         let kind = match state.objects.insert(key, (version, Box::new(object))) {
             Some(_) => Kind::Modified,
             None => Kind::Added,
         };
-        state.add_event(kind, version, &json);
+        state.add_event(kind, version, is_pending, &json);
         drop(state);
         self.changed.notify_waiters();
         json
@@ -115,7 +134,7 @@ impl Collection {
         let (_, object) = state.objects.remove(key)?;
         let version = self.versions.next();
         let json = object.json(version);
-        state.add_event(Kind::Deleted, version, &json);
+        state.add_event(Kind::Deleted, version, object.is_pending(), &json);
         drop(state);
         self.changed.notify_waiters();
         Some(json)
@@ -132,14 +151,15 @@ impl Collection {
     }
 
     /// Lists objects whose keys start with `prefix` and come after `after`.
-    pub(crate) fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Page {
+    pub(crate) fn list(&self, prefix: &str, after: Option<&str>, limit: usize, selection: Selection) -> Page {
         let state = self.state();
         let from = after.map_or(prefix, |after| after.max(prefix)).to_owned();
         let mut following = state
             .objects
             .range(from..)
             .filter(|(key, _)| Some(key.as_str()) != after)
-            .take_while(|(key, _)| key.starts_with(prefix));
+            .take_while(|(key, _)| key.starts_with(prefix))
+            .filter(|(_, (_, object))| selection.includes(object.is_pending()));
         let mut last = None;
         let page = following.by_ref().take(limit).map(|(key, (version, object))| {
             last = Some(key.clone());
@@ -155,13 +175,17 @@ impl Collection {
     }
 
     /// Returns the events after a version, and the version of the last one.
-    pub(crate) fn events(&self, since: u64) -> Result<(u64, Vec<Bytes>), Expired> {
+    pub(crate) fn events(&self, since: u64, selection: Selection) -> Result<(u64, Vec<Bytes>), Expired> {
         let state = self.state();
         if since < state.compacted {
             return Err(Expired);
         }
-        let first = state.events.partition_point(|(version, _)| *version <= since);
-        let events = state.events.range(first..).map(|(_, event)| event.clone()).collect();
+        let first = state.events.partition_point(|(version, ..)| *version <= since);
+        let selected = state
+            .events
+            .range(first..)
+            .filter(|(_, is_pending, _)| selection.includes(*is_pending));
+        let events = selected.map(|(.., event)| event.clone()).collect();
         Ok((state.version.max(since), events))
     }
 
@@ -184,7 +208,7 @@ impl Collection {
 }
 
 impl State {
-    fn add_event(&mut self, kind: Kind, version: u64, json: &str) {
+    fn add_event(&mut self, kind: Kind, version: u64, is_pending: bool, json: &str) {
         let kind = match kind {
             Kind::Added => "ADDED",
             Kind::Modified => "MODIFIED",
@@ -192,9 +216,9 @@ impl State {
         };
         let event = format!("{{\"type\":\"{kind}\",\"object\":{json}}}\n");
         self.version = version;
-        self.events.push_back((version, event.into()));
+        self.events.push_back((version, is_pending, event.into()));
         if self.events.len() > EVENTS_MAX {
-            self.compacted = self.events.pop_front().map_or(version, |(version, _)| version);
+            self.compacted = self.events.pop_front().map_or(version, |(version, ..)| version);
         }
     }
 }
@@ -214,20 +238,20 @@ mod tests {
     #[test]
     fn pages_of_a_list_are_complete() {
         let collection = collection(&["a/1", "b/1", "b/2", "b/3", "c/1"]);
-        let first = collection.list("b/", None, 2);
+        let first = collection.list("b/", None, 2, Selection::All);
         assert_eq!(first.items, ["b/12", "b/23"]);
-        let second = collection.list("b/", first.last.as_deref(), 2);
+        let second = collection.list("b/", first.last.as_deref(), 2, Selection::All);
         assert_eq!((second.items, second.last), (vec!["b/34".to_owned()], None));
-        assert_eq!(collection.list("", None, 9).items.len(), 5);
+        assert_eq!(collection.list("", None, 9, Selection::All).items.len(), 5);
     }
 
     #[test]
     fn watch_gets_the_events_after_its_version_or_an_error() {
         let collection = collection(&["a"]);
-        let version = collection.list("", None, 9).version;
+        let version = collection.list("", None, 9, Selection::All).version;
         collection.put("a".to_owned(), "1".to_owned());
         collection.delete("a");
-        let (last, events) = collection.events(version).ok().unwrap();
+        let (last, events) = collection.events(version, Selection::All).ok().unwrap();
         assert_eq!(
             events,
             [
@@ -235,8 +259,8 @@ mod tests {
                 "{\"type\":\"DELETED\",\"object\":1}\n"
             ]
         );
-        assert_eq!(collection.events(last).ok().unwrap().1.len(), 0);
+        assert_eq!(collection.events(last, Selection::All).ok().unwrap().1.len(), 0);
         collection.compact();
-        assert!(collection.events(last).is_err());
+        assert!(collection.events(last, Selection::All).is_err());
     }
 }

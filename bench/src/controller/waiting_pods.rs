@@ -9,6 +9,7 @@ use super::Size;
 use super::api_server::ApiServer;
 use super::cache_node::CacheNode;
 use super::objects::{Pod, Stage};
+use super::store::Selection;
 
 /// The first number of these pods, far above those of the other pods.
 const FIRST: u32 = 1 << 30;
@@ -43,7 +44,10 @@ pub(super) async fn during<T>(
         .set_state_of_proxies(move |node| proxies.get(node).cloned());
     let measured = measurement.await?;
     pods.iter().for_each(|pod| drop(collection.delete(&pod.key())));
-    let events = server.collection("events").list("", None, usize::MAX).items;
+    let events = server
+        .collection("events")
+        .list("", None, usize::MAX, Selection::All)
+        .items;
     let n_events = events.iter().filter(|event| event.contains("PullProgress")).count();
     eprintln!("{n_events} waiting pods have got an event");
     ensure!(
