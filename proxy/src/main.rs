@@ -17,7 +17,7 @@ use proxy::mirror_files::{self, MirrorSettings};
 use proxy::{BoundSocket, Config, Proxy, StartError, bind_all, check};
 
 /// Maximum number of threads. Four fill the network of most nodes, and each further one costs memory on every node of a
-/// cluster. Two instead of one raise the throughput of a single client by a third, for a tenth more CPU time.
+/// cluster.
 const THREADS_MAX: usize = 4;
 
 /// Time for the rest of the shutdown, after the time for answers in flight.
@@ -66,9 +66,16 @@ fn main() -> ExitCode {
         (Some(Command::Mirror(settings)), _) => daemon::runtime::run_on(1, keep_mirror_files(settings)),
         (None, config) => {
             let config = config.unwrap_or_default();
-            daemon::runtime::run_on(THREADS_MAX, run(config, arguments.exit_with_stdin))
+            daemon::runtime::run_on(n_threads(), run(config, arguments.exit_with_stdin))
         }
     }
+}
+
+/// Returns the number of threads: one for every two cores. The container runtime needs more CPU time for each byte than the
+/// proxy does, and threads that share a pull spend a fifth of their time on waking each other.
+fn n_threads() -> usize {
+    let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+    n_cores.div_ceil(2).min(THREADS_MAX)
 }
 
 fn check(config: Option<&Path>, socket: Option<PathBuf>) -> ExitCode {

@@ -1,5 +1,6 @@
 //! Serves one connection: HTTP/1.1 over a monitored socket, closed when it exceeds any of its limits.
 
+mod large_writes;
 mod watchdog;
 mod watched;
 
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use crate::progress::Progress;
+pub(crate) use large_writes::LargeWrites;
 pub(crate) use watched::Watched;
 
 use crate::body::Body;

@@ -16,7 +16,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::connection::{self, Watched};
+use crate::connection::{self, LargeWrites, Watched};
 use crate::extra_routes::{NoRoutes, Routes};
 use crate::incoming::Incoming;
 use crate::limits::Limits;
@@ -251,6 +251,7 @@ async fn serve_stream<R: Registry, H: Routes>(
                 None => Client::TlsAnonymous,
             };
             progress.set_mark();
+            let stream = LargeWrites::new(stream);
             serve_http(stream, service, (client, certificate, address), progress, draining).await;
         }
     }

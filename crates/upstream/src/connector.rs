@@ -9,6 +9,7 @@
 mod arrivals;
 mod dialer;
 mod error;
+mod read_ahead;
 mod resolver;
 mod servers;
 mod socks5;
@@ -40,6 +41,7 @@ pub use arrivals::Arrivals;
 use dialer::Remote;
 pub use error::ConnectError;
 pub(crate) use error::is_ca_as_server;
+use read_ahead::ReadAhead;
 pub use resolver::KnownAddresses;
 use resolver::Resolver;
 use servers::Servers;
@@ -359,7 +361,7 @@ impl Shared {
         let tls = self.default_tls.get(&self.roots).await;
         let tls = tls.map_err(|error| ConnectError::Settings(Box::new(error)))?;
         let name = ServerName::try_from(server.host().to_owned()).map_err(|_| ConnectError::Destination)?;
-        let stream = TlsConnector::from(tls).connect(name, stream::buffered(tcp)).await;
+        let stream = TlsConnector::from(tls).connect(name, ReadAhead::new(tcp)).await;
         stream
             .map(|stream| Socket::Right(Box::new(stream)))
             .map_err(ConnectError::Handshake)
@@ -374,7 +376,7 @@ impl Shared {
         let name = self.server_name.unwrap_or(to.origin.host());
         let name = ServerName::try_from(name.to_owned()).map_err(|_| ConnectError::Destination)?;
         let stream = TlsConnector::from(tls)
-            .connect(name, stream::buffered(socket))
+            .connect(name, ReadAhead::new(socket))
             .await
             .map_err(|source| ConnectError::handshake(source, to.tls.missing_cas()))?;
         Ok(Connection::tls(stream))

@@ -10,25 +10,17 @@ use std::task::{Context, Poll};
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{self, Connected};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use super::arrivals::Signal;
-
-/// Size of one read from the socket. By default rustls reads 4 KiB, and each read costs one or more wake-ups on the way
-/// to a client. This is enough for one TLS record, and every connection keeps a buffer of this size.
-const SOCKET_READ_BYTES: usize = 17 << 10;
+use super::read_ahead::ReadAhead;
 
 /// The transport of a connection: TCP, or TLS to a proxy.
-pub(super) type Socket = Either<TcpStream, Box<TlsStream<BufReader<TcpStream>>>>;
-
-/// Adds a read buffer to a transport, for TLS on top of it.
-pub(super) fn buffered<S: AsyncRead>(socket: S) -> BufReader<S> {
-    BufReader::with_capacity(SOCKET_READ_BYTES, socket)
-}
+pub(super) type Socket = Either<TcpStream, Box<TlsStream<ReadAhead<TcpStream>>>>;
 
 /// An open connection to a registry or a cache node.
 #[derive(Debug)]
@@ -82,7 +74,7 @@ impl ReadLimit {
 #[derive(Debug)]
 enum Stream {
     Plain(TokioIo<Socket>),
-    Tls(Box<TokioIo<TlsStream<BufReader<Socket>>>>),
+    Tls(Box<TokioIo<TlsStream<ReadAhead<Socket>>>>),
 }
 
 impl Connection {
@@ -102,7 +94,7 @@ impl Connection {
         Self { arrival, ..self }
     }
 
-    pub(super) fn tls(tls: TlsStream<BufReader<Socket>>) -> Self {
+    pub(super) fn tls(tls: TlsStream<ReadAhead<Socket>>) -> Self {
         Self {
             stream: Stream::Tls(Box::new(TokioIo::new(tls))),
             proxied: false,
@@ -122,9 +114,15 @@ impl connect::Connection for Connection {
 impl Read for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
         let limit = self.read_limit.0.n_bytes.load(Ordering::Relaxed);
+        let has_permit = self.read_limit.0.permit.get().is_some();
         let stream: &mut (dyn AsyncRead + Unpin) = match &mut self.stream {
             Stream::Plain(plain) => plain.inner_mut(),
-            Stream::Tls(tls) => tls.inner_mut(),
+            Stream::Tls(tls) => {
+                if has_permit && let Ok(limit) = usize::try_from(limit) {
+                    tls.inner_mut().get_mut().0.grow_to(limit);
+                }
+                tls.inner_mut()
+            }
         };
         let mut limited = TokioIo::new(stream.take(limit));
         let read = Pin::new(&mut limited).poll_read(cx, buf);
