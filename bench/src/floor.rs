@@ -16,6 +16,8 @@ use ring::aead::{AES_128_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, U
 /// The size of a TLS record.
 const RECORD_BYTES: usize = 16 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
+/// As in a cache node, because some CPUs copy a file several times slower into a buffer that is not aligned.
+const ALIGNMENT: usize = 64;
 
 /// One of the two processes.
 #[derive(Subcommand)]
@@ -45,7 +47,9 @@ pub(crate) fn serve(half: &Half) -> Result<()> {
 
 /// Answers each line of the proxy, which is the start of an HTTP request, with the length of the file and its encrypted records.
 fn send_files(mut proxy: &TcpStream, root: &Path) -> Result<()> {
-    let (key, mut buffer) = (key()?, vec![0; BUFFER_BYTES]);
+    let (key, mut memory) = (key()?, vec![0; BUFFER_BYTES + ALIGNMENT]);
+    let start = memory.as_ptr().align_offset(ALIGNMENT);
+    let buffer = &mut memory[start..];
     for request in BufReader::new(proxy).lines() {
         let request = request?;
         let path = request.split(' ').nth(1).context("a request without a path")?;
