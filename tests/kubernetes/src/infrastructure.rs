@@ -276,6 +276,14 @@ impl Infrastructure {
         self.run(&[&["ctr", node, "images", "rm", "--sync"], same.as_slice()].concat())
     }
 
+    /// Returns whether the container runtime of a node is downloading a layer.
+    ///
+    /// # Errors
+    /// If the node is down.
+    pub fn is_downloading(&self, node: &str) -> Result<bool> {
+        Ok(self.output(&["ctr", node, "content", "active"])?.contains("layer-"))
+    }
+
     /// Terminates a container by its id, as if its program had crashed. The kubelet restarts it.
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! Compares a Prefetch with a DaemonSet of sleeping containers, and times the start of a pod. The times are printed.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,7 +14,9 @@ use crate::full::{READY, RUNNING, pods_of};
 
 const N_IMAGES: usize = 10;
 const MEGABYTES: u32 = 10;
-const LARGE_MEGABYTES: u32 = 500;
+const LARGE_PULL: Duration = Duration::from_secs(900);
+/// The clients that poll take CPU time from the pull.
+const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// Bandwidth of the link to the source registries, per second.
 const MEGABITS: u32 = 100;
 /// The namespace of the DaemonSet, which kuik ignores.
@@ -116,57 +119,74 @@ fn pods_start_without_source_and_cache(fixture: &Fixture, images: &[String]) -> 
 }
 
 #[test]
-#[ignore = "long: 400 s, needs the test cluster"]
-fn figures_of_a_pod_with_a_large_prefetched_image() {
+#[ignore = "long: 300 s, needs the test cluster"]
+fn figures_of_a_pod_with_an_image_of_500_megabytes() {
     with_prefetching(|fixture| {
-        let (cluster, infra) = (fixture.cluster(), fixture.infra());
-        let image = publish(fixture, "large", 1, LARGE_MEGABYTES)?.remove(0);
-        apply(fixture, "large", json!({"images": [image], "paused": true}))?;
-        cluster.wait_cached(&image, READY)?;
-        infra.limit_sources(Some(MEGABITS))?;
         // The second node has the other containerd.
-        for node in &cluster.nodes()?[..2] {
-            let pod = |name: &str| Pod::new(name, &image).on(node);
-            let direct = time_to_run(fixture, &pod("direct").direct())?;
-            infra.remove_image(node, &image)?;
-            let first = time_of_a_first_pull(fixture, node)?;
-            let cached = time_to_run(fixture, &pod("cached"))?;
-            infra.remove_image(node, &image)?;
-            let selector = json!({"matchLabels": {"kubernetes.io/hostname": node}});
-            // The status of the node lags by some seconds.
-            cluster.wait_for(&["node", node], "without the image", RUNNING, |node| {
-                !node["status"]["images"].to_string().contains(&image)
-            })?;
-            apply(fixture, "large", json!({"images": [image], "nodeSelector": selector}))?;
-            wait_ready(fixture, "large")?;
-            wait_without_pods(fixture)?;
-            ensure_on(fixture, std::slice::from_ref(node), std::slice::from_ref(&image))?;
-            let prefetched = time_to_run(fixture, &pod("prefetched"))?;
-            println!(
-                "{node}: direct {direct:.1?}, first pull {first:.1?}, cached {cached:.1?}, prefetched {prefetched:.1?}"
-            );
-        }
-        infra.limit_sources(None)
+        let nodes = fixture.cluster().nodes()?;
+        nodes[..2]
+            .iter()
+            .try_for_each(|node| time_starts(fixture, node, 500, MEGABITS))
     });
 }
 
-fn time_of_a_first_pull(fixture: &Fixture, node: &str) -> Result<Duration> {
-    let image = publish(fixture, &format!("new-for-{node}"), 1, LARGE_MEGABYTES)?.remove(0);
-    let took = time_to_run(fixture, &Pod::new("first", &image).on(node))?;
-    fixture.cluster().wait_cached(&image, READY)?;
-    fixture.infra().remove_image(node, &image)?;
-    Ok(took)
+#[test]
+#[ignore = "long: 600 s, needs the test cluster"]
+fn figures_of_a_pod_with_an_image_of_5_gigabytes() {
+    // `publish` counts in MiB.
+    with_prefetching(|fixture| time_starts(fixture, &fixture.cluster().nodes()?[0], 4768, 1000));
 }
 
-fn time_to_run(fixture: &Fixture, pod: &Pod) -> Result<Duration> {
+/// Prints how long a pod takes to start on `node`, with a new image from a registry that sends `megabits` per second.
+fn time_starts(fixture: &Fixture, node: &str, megabytes: u32, megabits: u32) -> Result<()> {
+    let (cluster, infra) = (fixture.cluster(), fixture.infra());
+    let name = format!("large-{megabytes}-{node}");
+    let image = publish(fixture, &name, 1, megabytes)?.remove(0);
+    let pod = |name: &str| Pod::new(name, &image).on(node);
+    infra.limit_sources(Some(megabits))?;
+    for (title, pod) in [
+        ("first pull", pod("first")),
+        ("cached", pod("cached")),
+        ("direct", pod("direct").direct()),
+    ] {
+        print_start(fixture, title, &pod, node)?;
+        cluster.wait_cached(&image, LARGE_PULL)?;
+        infra.remove_image(node, &image)?;
+    }
+    infra.limit_sources(None)?;
+    // The status of the node lags by some seconds.
+    cluster.wait_for(&["node", node], "without the image", RUNNING, |node| {
+        !node["status"]["images"].to_string().contains(&image)
+    })?;
+    let selector = json!({"matchLabels": {"kubernetes.io/hostname": node}});
+    apply(fixture, &name, json!({"images": [image], "nodeSelector": selector}))?;
+    wait_ready(fixture, &name)?;
+    wait_without_pods(fixture)?;
+    ensure_on(fixture, &[node.to_owned()], std::slice::from_ref(&image))?;
+    print_start(fixture, "prefetched", &pod("prefetched"), node)?;
+    cluster.kubectl(&["delete", "prefetch", &name])?;
+    infra.remove_image(node, &image)
+}
+
+/// The image has one large layer, so the runtime unpacks it after the download. That time ends when the pod runs.
+fn print_start(fixture: &Fixture, title: &str, pod: &Pod, node: &str) -> Result<()> {
+    // Otherwise the files of the previous pull would be written meanwhile.
+    Command::new("sync").status().context("run sync")?;
     let (cluster, began) = (fixture.cluster(), wait::now());
     cluster.apply(&pod.manifest())?;
-    wait::until(
-        READY,
-        "a running pod",
-        || Ok(is_ready(&cluster.pod(pod)?).then_some(())),
-    )?;
-    let took = began.elapsed();
-    cluster.delete(pod)?;
-    Ok(took)
+    let mut download_ended = None;
+    wait::until(LARGE_PULL, "a running pod", || {
+        std::thread::sleep(POLL_PAUSE);
+        if fixture.infra().is_downloading(node)? {
+            download_ended = Some(wait::now());
+        }
+        Ok(is_ready(&cluster.pod(pod)?).then_some(()))
+    })?;
+    let (took, unpacking) = (
+        began.elapsed(),
+        download_ended.map(|at| at.elapsed()).unwrap_or_default(),
+    );
+    let percent = 100.0 * unpacking.div_duration_f64(took);
+    println!("{node}, {title}: {took:.1?}, of which {percent:.0} % is unpacking");
+    cluster.delete(pod)
 }
