@@ -200,6 +200,7 @@ fn start_admin(address: SocketAddr) -> Result<(Shutdown, Readiness), Failure> {
     shutdown.begin_on_signals().map_err(Failure::failed)?;
     let readiness = Readiness::new(&shutdown);
     metrics.start_upkeep(shutdown.tasks(Phase::Flush));
+    daemon::heap::start_trimming(shutdown.tasks(Phase::Flush));
     let listener = listener::open(address).map_err(Failure::failed)?;
     Admin::new(readiness.clone(), metrics).start(listener, shutdown.tasks(Phase::Flush));
     Ok((shutdown, readiness))

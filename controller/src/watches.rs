@@ -1,14 +1,17 @@
 //! Watches Kubernetes objects and sends each change to the state.
 //!
 //! A watch that fails is restarted with back-off and lists all objects again. The state keeps the old objects until
-//! that list is complete. Objects are reduced to the fields that are kept before they are sent.
+//! that list is complete, and new pods are [followed meanwhile](pending). Objects are reduced to the fields that are kept before they are sent.
 //!
 //! Watches are renewed often, because a dead connection looks like a cluster in which nothing changes.
 
+mod pending;
+
 use std::fmt::Debug;
+use std::future::ready;
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::discovery::ApiResource;
 use kube::runtime::WatchStreamExt;
@@ -115,9 +118,11 @@ pub(crate) fn start(
     }
     let pod = move |event| pod(event, &proxies);
     let (recording_client, last_pod_response) = client::recording_responses(client);
-    let pods = settings
-        .clone()
-        .follow(Api::all_with(recording_client, &pod::resource()), pod);
+    let all_pods = settings.events(Api::all_with(recording_client, &pod::resource()));
+    let (mut selected, api) = (settings.clone(), Api::all_with(client.clone(), &pod::resource()));
+    selected.config.field_selector = Some(pending::SELECTOR.to_owned());
+    let pods = pending::with_pending(all_pods.boxed(), move || selected.events(api.clone()).boxed());
+    let pods = settings.clone().send(pods, pod);
     run("watch-pods", Box::pin(pods));
     for kind in WorkloadKind::ALL {
         let api = Api::all_with(client.clone(), &kind.resource());
@@ -143,25 +148,37 @@ impl WatchSettings {
         C: IntoIterator<Item = Change, IntoIter: Send>,
         K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
     {
-        let events = watcher::watcher(api, self.config).default_backoff();
-        let mut events = std::pin::pin!(events.inspect_err(|error| {
-            let error = daemon::runtime::one_line(error);
-            if self.is_optional {
-                tracing::debug!(error, "watch failed, restarting")
+        let events = self.events(api);
+        self.send(events, to_changes).await;
+    }
+
+    /// Starts a watch, which logs its failures and restarts.
+    fn events<K>(&self, api: Api<K>) -> impl Stream<Item = Event<K>> + Send + use<K>
+    where
+        K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+    {
+        let (is_optional, may_lack_crd) = (self.is_optional, self.may_lack_crd);
+        let recover = move |error: watcher::Error| {
+            let is_missing =
+                matches!(&error, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 404);
+            let error = daemon::runtime::one_line(&error);
+            if is_optional {
+                tracing::debug!(error, "watch failed, restarting");
             } else {
-                tracing::warn!(error, "watch failed, restarting")
+                tracing::warn!(error, "watch failed, restarting");
             }
-        }));
+            (may_lack_crd && is_missing).then_some(Event::InitDone)
+        };
+        let events = watcher::watcher(api, self.config.clone()).default_backoff();
+        events.filter_map(move |event| ready(event.map_or_else(recover, Some)))
+    }
+
+    async fn send<K, C>(self, events: impl Stream<Item = Event<K>>, to_changes: impl Fn(Event<K>) -> C)
+    where
+        C: IntoIterator<Item = Change, IntoIter: Send>,
+    {
+        let mut events = std::pin::pin!(events);
         while let Some(Some(event)) = self.stop.run_until_cancelled(events.next()).await {
-            let event = match event {
-                Ok(event) => event,
-                Err(watcher::Error::InitialListFailed(kube::Error::Api(status)))
-                    if self.may_lack_crd && status.code == 404 =>
-                {
-                    Event::InitDone
-                }
-                Err(_) => continue,
-            };
             let changes = to_changes(event).into_iter();
             for change in changes {
                 if self.changes.send(change).await.is_err() {

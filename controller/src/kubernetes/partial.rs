@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
-use kube::Resource;
 use kube::api::ObjectMeta;
 use kube::core::DynamicResourceScope;
 use kube::discovery::ApiResource;
+use kube::{Resource, ResourceExt};
 use serde::{Deserialize, Deserializer};
 
 /// An object of any kind, with specification `S` and status `T`.
@@ -25,6 +25,15 @@ pub(crate) struct PartialObject<S, T> {
 /// Placeholder for a specification or status of which no field is needed.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 pub(crate) struct Ignored {}
+
+/// Resource versions are increasing numbers on every existing API server (guaranteed since 1.35). Anything else counts
+/// as 0.
+pub(crate) fn version(object: &impl ResourceExt) -> u64 {
+    object
+        .resource_version()
+        .and_then(|version| version.parse().ok())
+        .unwrap_or(0)
+}
 
 /// Reads metadata without `managedFields`, which is a third of many objects.
 fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {

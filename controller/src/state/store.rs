@@ -6,6 +6,8 @@ use std::hash::Hash;
 
 use kube::ResourceExt;
 
+use crate::kubernetes::partial::version;
+
 #[derive(Debug)]
 pub(crate) struct Store<K, V> {
     objects: HashMap<K, Entry<V>>,
@@ -165,15 +167,6 @@ impl<V: ResourceExt> Store<String, V> {
         }
         self.apply(event, changed);
     }
-}
-
-/// Resource versions are increasing numbers on every existing API server (guaranteed since 1.35). Anything else counts
-/// as 0.
-fn version(object: &impl ResourceExt) -> u64 {
-    object
-        .resource_version()
-        .and_then(|version| version.parse().ok())
-        .unwrap_or(0)
 }
 
 #[cfg(test)]

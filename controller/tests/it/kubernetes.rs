@@ -4,6 +4,7 @@ mod cache_nodes;
 mod objects;
 mod pods;
 mod progress;
+mod relist;
 mod settings;
 mod silence;
 mod support;

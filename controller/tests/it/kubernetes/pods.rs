@@ -13,7 +13,7 @@ use proto::pod::{ANNOTATION_RESTORED, ANNOTATION_REWRITE_IMAGES};
 use serde_json::{Value, json};
 use testkit::fake_cache_node::Received;
 
-fn rewritten(name: &str) -> Value {
+pub(super) fn rewritten(name: &str) -> Value {
     json!({
         "metadata": {"name": name, "annotations": {"original-image-app": "reg.io:5000/app:1", "original-image-side": "busybox"}},
         "spec": {"nodeName": "node", "containers": [
