@@ -95,9 +95,9 @@ fn restoration(key: &PodKey, facts: &PodFacts) -> Option<Restoration> {
     (!images.is_empty()).then(|| Restoration {
         pod: key.clone(),
         uid: facts.uid.clone(),
-        version: facts.version.clone(),
+        version: facts.version.to_string(),
         images,
-        before: facts.restored.clone(),
+        before: facts.rare.restored.clone(),
         reason: "kube-image-keeper is being uninstalled".to_owned(),
     })
 }

@@ -14,7 +14,7 @@ use oci::rewritten::{Origin, name_end};
 use proto::mirror::ANNOTATION_ADMIN_PORT;
 use proto::pod::{ANNOTATION_FALLBACK, ANNOTATION_RESTORED, ImageField, LABEL_DRILL, original_image_key};
 
-use super::prefetch_pod;
+use super::{partial, prefetch_pod};
 use crate::config::Config;
 use crate::crd::FINALIZER_POD_V1;
 use crate::image::Image;
@@ -79,9 +79,9 @@ pub(crate) struct PodFacts {
     /// Distinguishes the pod from a later one of the same name.
     pub(crate) uid: String,
     /// Resource version. A patch names it, and fails if the pod has changed since.
-    pub(crate) version: String,
-    /// Node of the pod; empty before it is scheduled.
-    pub(crate) node: String,
+    pub(crate) version: u64,
+    /// Node of the pod; empty before it is scheduled. Shared by the pods of a node.
+    pub(crate) node: Arc<str>,
     /// Shared by the pods of a workload.
     pub(crate) secret_refs: Arc<PullSecretRefs>,
     /// Whether the pod succeeded or failed. It pulls no more images.
@@ -93,9 +93,16 @@ pub(crate) struct PodFacts {
     /// Whether it is a proxy of kuik, and whether it is a ready one.
     pub(crate) is_proxy: bool,
     pub(crate) is_ready_proxy: bool,
-    /// Where a proxy reports on its mirror. Boxed, because few pods have one.
-    pub(crate) mirror_report: Option<Box<SocketAddr>>,
     pub(crate) images: Vec<PodImage>,
+    /// Shared by the pods that have none of these facts.
+    pub(crate) rare: Arc<RareFacts>,
+}
+
+/// The facts that few pods have.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RareFacts {
+    /// Where a proxy reports on its mirror.
+    pub(crate) mirror_report: Option<SocketAddr>,
     /// Why original images were restored before, by container.
     pub(crate) restored: BTreeMap<String, String>,
     /// Why containers fell back to the cache before, by container.
@@ -117,16 +124,12 @@ impl PodFacts {
             is_ours,
             is_proxy,
             is_ready_proxy,
-            mirror_report,
             images,
-            restored,
-            fallbacks,
-            finalizers,
+            rare,
         } = self;
         (uid, node, secret_refs, is_held) == (&other.uid, &other.node, &other.secret_refs, &other.is_held)
             && (finished, is_ours, is_ready_proxy) == (&other.finished, &other.is_ours, &other.is_ready_proxy)
-            && (images, restored, finalizers) == (&other.images, &other.restored, &other.finalizers)
-            && (fallbacks, is_proxy, mirror_report) == (&other.fallbacks, &other.is_proxy, &other.mirror_report)
+            && (images, is_proxy, rare) == (&other.images, &other.is_proxy, &other.rare)
     }
 
     /// Returns the images that the pod does not pull through the cache, each with the reason of its first container.
@@ -310,24 +313,26 @@ pub(crate) fn reduce(pod: &Pod, proxies: &Proxies) -> Option<(PodKey, PodFacts)>
     let is_due = |finalizer: &String| finalizer == FINALIZER_JOB || metadata.deletion_timestamp.is_some();
     let facts = PodFacts {
         uid: metadata.uid.clone().unwrap_or_default(),
-        version: metadata.resource_version.clone().unwrap_or_default(),
-        node: spec.node_name.clone().unwrap_or_default(),
+        version: partial::version(pod),
+        node: spec.node_name.as_deref().unwrap_or_default().into(),
         secret_refs: Arc::new(secret_refs),
         finished,
         is_held: finished && finalizers.iter().any(is_due),
         is_ours: is_beside_proxies || *key.namespace == *proxies.release_namespace,
         is_proxy,
         is_ready_proxy: is_proxy && is_ready(status) && metadata.deletion_timestamp.is_none(),
-        mirror_report: if is_proxy { mirror_report(pod) } else { None },
         images: images(pod, proxies.port),
-        restored: reasons(pod, ANNOTATION_RESTORED),
-        fallbacks: reasons(pod, ANNOTATION_FALLBACK),
-        finalizers: if of_v1 { finalizers } else { Vec::new() },
+        rare: Arc::new(RareFacts {
+            mirror_report: if is_proxy { mirror_report(pod) } else { None },
+            restored: reasons(pod, ANNOTATION_RESTORED),
+            fallbacks: reasons(pod, ANNOTATION_FALLBACK),
+            finalizers: if of_v1 { finalizers } else { Vec::new() },
+        }),
     };
     Some((key, facts))
 }
 
-fn mirror_report(pod: &Pod) -> Option<Box<SocketAddr>> {
+fn mirror_report(pod: &Pod) -> Option<SocketAddr> {
     let port = pod
         .metadata
         .annotations
@@ -336,7 +341,7 @@ fn mirror_report(pod: &Pod) -> Option<Box<SocketAddr>> {
         .parse()
         .ok()?;
     let address = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
-    Some(Box::new(SocketAddr::new(address, port)))
+    Some(SocketAddr::new(address, port))
 }
 
 fn is_ready(status: Option<&PodStatus>) -> bool {

@@ -47,10 +47,10 @@ fn fallback(view: &View<'_>, key: &PodKey, pod: &PodFacts) -> Option<Fallback> {
     (!images.is_empty()).then(|| Fallback {
         pod: key.clone(),
         uid: pod.uid.clone(),
-        version: pod.version.clone(),
+        version: pod.version.to_string(),
         images,
-        restored: pod.restored.clone(),
-        before: pod.fallbacks.clone(),
+        restored: pod.rare.restored.clone(),
+        before: pod.rare.fallbacks.clone(),
     })
 }
 
@@ -58,7 +58,7 @@ fn is_due(view: &View<'_>, pod: &PodFacts, image: &PodImage) -> bool {
     let state = || view.state.image_states.get(image.image.as_ref()?);
     // A leader that has never reached the cache leaves the decision to the webhook, which knows the prefetched images.
     let may_be_prefetched = view.state.prefetches.is_enabled && view.state.image_states.is_unreachable;
-    let was_undone = pod.fallbacks.contains_key(&image.name) && pod.restored.contains_key(&image.name);
+    let was_undone = pod.rare.fallbacks.contains_key(&image.name) && pod.rare.restored.contains_key(&image.name);
     !image.rewritten
         && image.waiting == Waiting::PullFailed
         && !was_undone

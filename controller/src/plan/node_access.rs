@@ -49,7 +49,7 @@ pub(crate) fn for_new_pods<'pod>(state: &State, pods: impl Iterator<Item = &'pod
         let Some(pod) = state.pods.get(key) else { continue };
         for repository in private_repositories(state, key, pod) {
             if !state.acknowledged.has_access(&pod.node, &repository) {
-                new.entry(pod.node.clone()).or_default().insert(repository);
+                new.entry(pod.node.to_string()).or_default().insert(repository);
             }
         }
     }

@@ -82,8 +82,8 @@ fn pull(view: &View<'_>, own: &OwnImage, key: &PodKey, pod: &PodFacts) -> Option
     (!images.is_empty()).then(|| OwnImagePull {
         pod: key.clone(),
         uid: pod.uid.clone(),
-        version: pod.version.clone(),
-        node: pod.node.clone(),
+        version: pod.version.to_string(),
+        node: pod.node.to_string(),
         images,
     })
 }

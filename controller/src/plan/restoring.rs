@@ -35,7 +35,7 @@ const HELD: Duration = Duration::from_secs(30);
 pub(super) fn plan(view: &View<'_>) -> Vec<Action> {
     let pods = || view.state.pods.notable();
     let finalized = pods()
-        .filter(|(_, pod)| !pod.finalizers.is_empty())
+        .filter(|(_, pod)| !pod.rare.finalizers.is_empty())
         .map(|(key, pod)| release(key, pod));
     let mut actions: Vec<Action> = finalized.collect();
     if view.policy.restore && view.state.pods.is_synced() {
@@ -48,8 +48,9 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Action> {
 fn release(key: &PodKey, pod: &PodFacts) -> Action {
     Action::ReleasePod {
         pod: key.clone(),
-        version: pod.version.clone(),
+        version: pod.version.to_string(),
         kept: pod
+            .rare
             .finalizers
             .iter()
             .filter(|one| *one != crate::crd::FINALIZER_POD_V1)
@@ -66,9 +67,9 @@ fn restoration(view: &View<'_>, key: &PodKey, pod: &PodFacts) -> Option<Restorat
     Some(Restoration {
         pod: key.clone(),
         uid: pod.uid.clone(),
-        version: pod.version.clone(),
+        version: pod.version.to_string(),
         images,
-        before: pod.restored.clone(),
+        before: pod.rare.restored.clone(),
         reason: reasons.into_iter().next()?,
     })
 }

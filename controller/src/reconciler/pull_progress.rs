@@ -49,7 +49,7 @@ impl PullProgress {
             .0
             .iter()
             .filter(move |(_, wait)| now - wait.since >= EVENT_AFTER / 2);
-        long.filter_map(|(key, _)| Some(state.pods.get(key)?.node.as_str()))
+        long.filter_map(|(key, _)| Some(&*state.pods.get(key)?.node))
     }
 
     /// Returns up to `n_max` events: first for the pods that have none, then for the pods whose events are the oldest.
@@ -67,7 +67,7 @@ impl PullProgress {
         due.sort_by_key(|(_, wait)| (wait.written, wait.since));
         let event = |(key, wait): (&PodKey, &mut Wait)| {
             let pod = state.pods.get(key)?;
-            let (image, pull) = awaited_pull(state, key, pod, &proxies.get(&pod.node)?.running)?;
+            let (image, pull) = awaited_pull(state, key, pod, &proxies.get(&*pod.node)?.running)?;
             if pull.is_idle && matches!(wait.written, Some((_, true))) {
                 return None;
             }

@@ -76,7 +76,7 @@ fn has_pulled(pod: &PodFacts) -> bool {
 }
 
 fn has_failed(pod: &PodFacts) -> bool {
-    pod.restored.values().any(|why| Reason::ProxyUnusable.is_in(why))
+    pod.rare.restored.values().any(|why| Reason::ProxyUnusable.is_in(why))
 }
 
 fn key(pod: &PodFacts, image: &PodImage) -> (String, String, bool) {

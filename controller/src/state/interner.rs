@@ -8,13 +8,13 @@ const SWEPT_MIN: usize = 1000;
 
 /// The shared values, including some that are no longer in use.
 #[derive(Debug)]
-pub(super) struct Interner<T> {
+pub(super) struct Interner<T: ?Sized> {
     values: BTreeSet<Arc<T>>,
     /// Number of values that were left after unused values were last removed.
     n_stayed: usize,
 }
 
-impl<T> Default for Interner<T> {
+impl<T: ?Sized> Default for Interner<T> {
     fn default() -> Self {
         Self {
             values: BTreeSet::new(),
@@ -23,7 +23,7 @@ impl<T> Default for Interner<T> {
     }
 }
 
-impl<T: Ord> Interner<T> {
+impl<T: Ord + ?Sized> Interner<T> {
     /// Replaces `value` with an equal stored value, or stores it if there is none.
     pub(super) fn share(&mut self, value: &mut Arc<T>) {
         match self.values.get(value) {

@@ -10,7 +10,7 @@ use super::not_rewritten::NotRewrittenPods;
 use super::store::{Store, WatchEvent};
 use super::touched::Touched;
 use crate::image::Image;
-use crate::kubernetes::pod::{NamedImage, PodFacts, PodImage, PodKey, PullSecretRefs, Waiting};
+use crate::kubernetes::pod::{NamedImage, PodFacts, PodImage, PodKey, PullSecretRefs, RareFacts, Waiting};
 
 #[derive(Debug, Default)]
 pub(crate) struct Pods {
@@ -25,6 +25,8 @@ pub(crate) struct Pods {
 struct Shared {
     images: Interner<NamedImage>,
     secret_refs: Interner<PullSecretRefs>,
+    nodes: Interner<str>,
+    rare: Interner<RareFacts>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -107,8 +109,8 @@ impl Pods {
 
     /// Returns where the ready proxies report on their mirrors; `None` until all pods are known.
     pub(crate) fn mirror_reports(&self) -> Option<Vec<SocketAddr>> {
-        let addresses = self.ready_proxies().filter_map(|pod| pod.mirror_report.as_deref());
-        self.is_synced().then(|| addresses.copied().collect())
+        let addresses = self.ready_proxies().filter_map(|pod| pod.rare.mirror_report);
+        self.is_synced().then(|| addresses.collect())
     }
 
     /// Whether a proxy of a node is ready.
@@ -140,6 +142,8 @@ impl Shared {
             self.images.share(&mut image.named);
         }
         self.secret_refs.share(&mut pod.secret_refs);
+        self.nodes.share(&mut pod.node);
+        self.rare.share(&mut pod.rare);
         pod.images.shrink_to_fit();
         Box::new(pod)
     }
@@ -189,10 +193,16 @@ impl Index {
             self.not_rewritten.insert(key, pod);
         }
         if !pod.node.is_empty() {
-            self.by_node.entry(pod.node.clone()).or_default().insert(key.clone());
+            self.by_node
+                .entry(pod.node.to_string())
+                .or_default()
+                .insert(key.clone());
         }
         if (pod.is_proxy || pod.is_ready_proxy) && !pod.finished {
-            self.proxies.entry(pod.node.clone()).or_default().insert(key.clone());
+            self.proxies
+                .entry(pod.node.to_string())
+                .or_default()
+                .insert(key.clone());
         }
         if is_notable(pod) {
             self.notable.insert(key.clone());
@@ -207,10 +217,10 @@ impl Index {
             self.not_rewritten.remove(key, pod);
         }
         for by_node in [&mut self.by_node, &mut self.proxies] {
-            if let Some(pods) = by_node.get_mut(&pod.node) {
+            if let Some(pods) = by_node.get_mut(&*pod.node) {
                 pods.remove(key);
                 if pods.is_empty() {
-                    by_node.remove(&pod.node);
+                    by_node.remove(&*pod.node);
                 }
             }
         }
@@ -221,7 +231,10 @@ impl Index {
 fn is_notable(pod: &PodFacts) -> bool {
     let needs_help = |image: &PodImage| image.waiting != Waiting::No;
     let is_held_rewritten = pod.is_held && pod.images.iter().any(|image| image.rewritten);
-    is_held_rewritten || !pod.finalizers.is_empty() || !pod.restored.is_empty() || pod.images.iter().any(needs_help)
+    is_held_rewritten
+        || !pod.rare.finalizers.is_empty()
+        || !pod.rare.restored.is_empty()
+        || pod.images.iter().any(needs_help)
 }
 
 #[cfg(test)]
@@ -257,7 +270,7 @@ mod tests {
         (images, "[xy]?", any::<bool>(), any::<bool>()).prop_map(|(images, node, finished, is_ready_proxy)| PodFacts {
             is_ready_proxy,
             images,
-            node,
+            node: node.into(),
             finished,
             ..PodFacts::default()
         })
@@ -298,6 +311,7 @@ mod tests {
                 false,
             )],
             uid: n.to_string(),
+            node: "node".into(),
             ..PodFacts::default()
         };
         let two: Pods = [0, 1]
@@ -308,16 +322,18 @@ mod tests {
         assert!(
             Arc::ptr_eq(&one.images[0].named, &other.images[0].named)
                 && Arc::ptr_eq(&one.secret_refs, &other.secret_refs)
+                && Arc::ptr_eq(&one.node, &other.node)
+                && Arc::ptr_eq(&one.rare, &other.rare)
         );
     }
 
     #[test]
     fn only_changed_facts_can_lead_to_a_plan() {
         let key = || PodKey::new("n", "p");
-        let pod = |version: &str, node: &str| {
+        let pod = |version, node: &str| {
             let facts = PodFacts {
-                version: version.to_owned(),
-                node: node.to_owned(),
+                version,
+                node: node.into(),
                 images: vec![PodImage::new(
                     ImageField::Container,
                     "c",
@@ -335,9 +351,9 @@ mod tests {
             assert_eq!(needs_plan, touched != Touched::default());
             touched.nodes.into_iter().collect::<Vec<_>>().join(" ")
         };
-        assert_eq!(apply(pod("1", "")), "");
-        assert_eq!(apply(pod("2", "")), "", "a probe");
-        assert_eq!(apply(pod("3", "node-1")), "node-1");
+        assert_eq!(apply(pod(1, "")), "");
+        assert_eq!(apply(pod(2, "")), "", "a probe");
+        assert_eq!(apply(pod(3, "node-1")), "node-1");
         assert_eq!(apply(WatchEvent::Deleted(key())), "node-1");
         assert_eq!(apply(WatchEvent::Deleted(key())), "");
     }

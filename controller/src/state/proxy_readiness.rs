@@ -24,7 +24,7 @@ impl ProxyReadiness {
         };
         let waiting = pods.notable().map(|(_, pod)| pod);
         let waiting = waiting.filter(|pod| !pod.node.is_empty() && !pod.finished && waits(pod));
-        let waited_on: BTreeSet<&str> = waiting.map(|pod| pod.node.as_str()).collect();
+        let waited_on: BTreeSet<&str> = waiting.map(|pod| &*pod.node).collect();
         let served: BTreeSet<&str> = waited_on
             .iter()
             .copied()

@@ -19,7 +19,7 @@ impl State {
         let stateful_set = install.name("registry");
         let cache_nodes = (0..ORDINALS_MAX).filter_map(|ordinal| {
             let key = PodKey::new(&install.namespace, &format!("{stateful_set}-{ordinal}"));
-            Some((ordinal, self.node_zones.get(&self.pods.get(&key)?.node)?.clone()))
+            Some((ordinal, self.node_zones.get(&*self.pods.get(&key)?.node)?.clone()))
         });
         let nodes = self.node_zones.iter().filter(|(_, zone)| !zone.is_empty());
         Some(SetZonesRequest {
@@ -48,7 +48,7 @@ mod tests {
             ("other", "f-registry-3", "n1"),
         ] {
             let pod = PodFacts {
-                node: node.to_owned(),
+                node: node.into(),
                 ..PodFacts::default()
             };
             state.apply(Change::Pod(WatchEvent::Changed(PodKey::new(namespace, name), pod)));

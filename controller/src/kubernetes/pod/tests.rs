@@ -155,11 +155,11 @@ fn finished_pods_and_ready_proxies_are_recognised() {
     let running = pod("kuik", "Running", "True");
     assert!(running.is_ready_proxy && !running.finished);
     assert_eq!(
-        (running.node.as_str(), running.secret_refs.service_account.as_str()),
+        (&*running.node, running.secret_refs.service_account.as_str()),
         ("node", "sa")
     );
     assert_eq!(running.secret_refs.pull_secrets, ["s"]);
-    assert_eq!(running.finalizers.len(), 2);
+    assert_eq!(running.rare.finalizers.len(), 2);
     assert!(!pod("kuik", "Running", "False").is_ready_proxy);
     assert!(!pod("other", "Running", "True").is_ready_proxy);
     assert!(pod("other", "Succeeded", "False").finished);
@@ -172,7 +172,7 @@ fn earlier_restorations_are_read_from_the_pod() {
             "metadata": {"name": "p", "namespace": "n", "annotations": {"kuik.enix.io/restored": text}},
             "spec": {"containers": []},
         }));
-        facts.restored.into_iter().collect::<Vec<_>>()
+        facts.rare.restored.clone().into_iter().collect::<Vec<_>>()
     };
     let expected = ("app".to_owned(), "no proxy".to_owned());
     assert_eq!(noted(r#"{"app": "no proxy"}"#), [expected]);

@@ -1,3 +1,5 @@
+use std::sync::Arc;
+
 use super::*;
 use crate::kubernetes::pod::Waiting;
 
@@ -13,7 +15,7 @@ fn failing(rewritten: bool) -> PodFacts {
         )
     };
     PodFacts {
-        node: "a".to_owned(),
+        node: "a".into(),
         images: vec![image("app", Waiting::PullFailed), image("side", Waiting::No)],
         ..PodFacts::default()
     }
@@ -32,7 +34,7 @@ fn set_pod(cluster: &mut Cluster, name: &str, facts: PodFacts) {
 fn cluster(pod: PodFacts, phase: ImagePhase) -> Cluster {
     let mut cluster = Cluster::new().with_state(image_state(phase));
     let proxy = PodFacts {
-        node: "a".to_owned(),
+        node: "a".into(),
         is_ready_proxy: true,
         ..PodFacts::default()
     };
@@ -82,8 +84,8 @@ fn no_fallback_in_ignored_namespaces_or_if_it_is_switched_off() {
 #[test]
 fn no_fallback_on_a_node_that_has_no_proxy_or_cannot_use_it() {
     let (mut elsewhere, mut unable) = (failing(false), failing(false));
-    elsewhere.node = "b".to_owned();
-    unable.restored = note("it failed [ProxyUnusable]");
+    elsewhere.node = "b".into();
+    Arc::make_mut(&mut unable.rare).restored = note("it failed [ProxyUnusable]");
     for pod in [elsewhere, unable] {
         assert!(changed_after(&mut cluster(pod, ImagePhase::Ready), &policy(), 600).is_empty());
     }
@@ -92,7 +94,7 @@ fn no_fallback_on_a_node_that_has_no_proxy_or_cannot_use_it() {
 #[test]
 fn restored_container_falls_back_once_and_then_stays() {
     let mut pod = failing(false);
-    pod.restored = note("the cache cannot fetch it");
+    Arc::make_mut(&mut pod.rare).restored = note("the cache cannot fetch it");
     let mut cluster = cluster(pod.clone(), ImagePhase::Ready);
     assert_eq!(
         changed_after(&mut cluster, &policy(), 300),
@@ -104,7 +106,7 @@ fn restored_container_falls_back_once_and_then_stays() {
     assert!(changed.is_empty(), "the failures of the direct pull do not count");
     assert_eq!(changed_after(&mut cluster, &policy(), 391), ["app nginx"]);
 
-    pod.fallbacks = note("it cannot pull");
+    Arc::make_mut(&mut pod.rare).fallbacks = note("it cannot pull");
     set_pod(&mut cluster, "p", pod);
     for seconds in [392, 3600] {
         assert!(changed_after(&mut cluster, &policy(), seconds).is_empty());
@@ -132,7 +134,7 @@ fn container_that_was_restored_in_a_long_outage_falls_back_afterwards() {
         _ => None,
     });
     let mut restored = failing(false);
-    restored.restored = note(&reason.unwrap());
+    Arc::make_mut(&mut restored.rare).restored = note(&reason.unwrap());
     set_pod(&mut cluster, "p", restored);
     assert!(changed_after(&mut cluster, &policy(), 601).is_empty());
     assert_eq!(

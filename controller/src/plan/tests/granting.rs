@@ -25,7 +25,7 @@ pub(super) fn secret_refs(secret: Option<&str>) -> Arc<PullSecretRefs> {
 pub(super) fn pod_with_secret(mut cluster: Cluster, name: &str, secret: Option<&str>) -> Cluster {
     let image = PodImage::new(ImageField::Container, "app", "quay.io/team/app:1".to_owned(), true);
     let facts = PodFacts {
-        node: "node".to_owned(),
+        node: "node".into(),
         images: vec![image],
         secret_refs: secret_refs(secret),
         ..PodFacts::default()

@@ -116,7 +116,7 @@ fn node_loses_access_with_its_last_pod_that_needs_it() {
 fn new_leader_only_adds_node_access_and_sends_nothing_twice() {
     let on = |mut cluster: Cluster, namespace: &str, node: &str, image: &str| {
         let facts = PodFacts {
-            node: node.to_owned(),
+            node: node.into(),
             images: vec![PodImage::new(ImageField::Container, "app", image.to_owned(), true)],
             secret_refs: secret_refs(Some("one")),
             ..PodFacts::default()

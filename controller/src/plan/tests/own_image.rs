@@ -34,7 +34,7 @@ fn policy(image: &str) -> Policy {
 fn with_failing_proxy(mut cluster: Cluster, image: &str) -> Cluster {
     let container = PodImage::new(ImageField::Container, "proxy", image.to_owned(), false);
     let facts = PodFacts {
-        node: "new".to_owned(),
+        node: "new".into(),
         uid: "u".to_owned(),
         is_ours: true,
         images: vec![PodImage {

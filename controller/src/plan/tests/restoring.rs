@@ -1,8 +1,10 @@
+use std::sync::Arc;
+
 use proptest::prelude::*;
 use proto::pod::ImageField;
 
 use super::*;
-use crate::kubernetes::pod::Waiting;
+use crate::kubernetes::pod::{RareFacts, Waiting};
 use crate::plan::action::{Restoration, RestoredImage};
 use crate::state::{GrantKey, GrantResult, SecretName};
 
@@ -11,7 +13,7 @@ fn waiting(cluster: Cluster, node: &str, waiting: Waiting) -> Cluster {
     let mut image = PodImage::new(ImageField::Container, "app", "nginx".to_owned(), true);
     image.waiting = waiting;
     let facts = PodFacts {
-        node: node.to_owned(),
+        node: node.into(),
         images: vec![image],
         ..PodFacts::default()
     };
@@ -20,7 +22,7 @@ fn waiting(cluster: Cluster, node: &str, waiting: Waiting) -> Cluster {
 
 fn proxy(cluster: Cluster, node: &str, ready: bool) -> Cluster {
     let facts = PodFacts {
-        node: node.to_owned(),
+        node: node.into(),
         is_ready_proxy: ready,
         ..PodFacts::default()
     };
@@ -139,14 +141,17 @@ fn next_pod_on_a_node_with_such_a_runtime_waits_less() {
     let restored = restored_after(&mut cluster.with_state(image_state(ImagePhase::Ready)), 90);
     let stuck = &*restored[0].reason;
     let earlier = |node: &str, rewritten: bool, reason: &str| PodFacts {
-        node: node.to_owned(),
+        node: node.into(),
         images: vec![PodImage::new(
             ImageField::Container,
             "app",
             "nginx".to_owned(),
             rewritten,
         )],
-        restored: BTreeMap::from([("app".to_owned(), reason.to_owned())]),
+        rare: Arc::new(RareFacts {
+            restored: BTreeMap::from([("app".to_owned(), reason.to_owned())]),
+            ..RareFacts::default()
+        }),
         ..PodFacts::default()
     };
     let table = [
@@ -212,7 +217,7 @@ fn recalled_image_is_never_restored() {
     let mut image = PodImage::new(ImageField::Container, "app", "nginx".to_owned(), true);
     (image.waiting, image.is_recalled) = (Waiting::PullFailed, true);
     let facts = PodFacts {
-        node: "a".to_owned(),
+        node: "a".into(),
         images: vec![image],
         ..PodFacts::default()
     };
@@ -246,7 +251,7 @@ fn containers_that_do_not_wait_are_never_touched() {
     let mut volume = PodImage::new(ImageField::Volume, "model", "m".to_owned(), true);
     volume.waiting = Waiting::PullFailed;
     let facts = PodFacts {
-        node: "a".to_owned(),
+        node: "a".into(),
         images: vec![broken, running, own, volume],
         ..PodFacts::default()
     };
@@ -339,8 +344,11 @@ fn restoring_can_be_disabled() {
 fn only_the_v1_finalizer_is_removed_from_pods() {
     let finalizers = vec!["pod.kuik.enix.io/finalizer".to_owned(), "other".to_owned()];
     let facts = PodFacts {
-        finalizers,
-        version: "3".to_owned(),
+        rare: Arc::new(RareFacts {
+            finalizers,
+            ..RareFacts::default()
+        }),
+        version: 3,
         ..PodFacts::default()
     };
     let expected = Action::ReleasePod {
@@ -366,7 +374,7 @@ proptest! {
             image
         };
         let all: Vec<PodImage> = images.iter().enumerate().map(image).collect();
-        let facts = PodFacts { node: "a".to_owned(), images: all.clone(), ..PodFacts::default() };
+        let facts = PodFacts { node: "a".into(), images: all.clone(), ..PodFacts::default() };
         let mut cluster = proxy(with_pod(Cluster::new(), "p", facts), "a", ready);
         for restored in restored_after(&mut cluster, seconds).into_iter().flat_map(|one| one.images) {
             prop_assert!(!ready);

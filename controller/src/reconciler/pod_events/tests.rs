@@ -56,7 +56,7 @@ impl World {
             ..PodImage::new(ImageField::Container, "c", self.written.clone(), rewritten)
         };
         let pod = PodFacts {
-            node: "node".to_owned(),
+            node: "node".into(),
             images: vec![image],
             ..PodFacts::default()
         };

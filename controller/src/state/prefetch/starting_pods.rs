@@ -34,10 +34,10 @@ impl StartingPods {
             if !is_recent(pod_since) {
                 continue;
             }
-            let node_since = before.nodes_since.get(&pod.node).copied().unwrap_or(now);
-            self.nodes_since.insert(pod.node.clone(), node_since);
+            let node_since = before.nodes_since.get(&*pod.node).copied().unwrap_or(now);
+            self.nodes_since.insert(pod.node.to_string(), node_since);
             if is_recent(node_since) && images.len() > self.n_images_on(&pod.node) {
-                self.by_node.insert(pod.node.clone(), (key.clone(), images.len()));
+                self.by_node.insert(pod.node.to_string(), (key.clone(), images.len()));
             }
         }
     }

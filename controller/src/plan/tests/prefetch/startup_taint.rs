@@ -60,7 +60,7 @@ fn taint_goes_once_the_ready_proxy_has_reached_the_cache() {
 fn taint_waits_for_the_files_of_a_proxy_that_writes_them() {
     let mut world = joined(&[]);
     let proxy = PodFacts {
-        node: "n0".to_owned(),
+        node: "n0".into(),
         is_ready_proxy: true,
         images: vec![PodImage::new(ImageField::Container, "mirror", "kuik".to_owned(), false)],
         ..PodFacts::default()

@@ -177,7 +177,7 @@ impl World {
             ..PodImage::new(ImageField::Container, "c", (*image).to_owned(), false)
         };
         let pod = PodFacts {
-            node: node.to_owned(),
+            node: node.into(),
             images: images.iter().map(waiting).collect(),
             ..PodFacts::default()
         };
@@ -332,7 +332,7 @@ impl World {
 
     fn send_proxy(&mut self, node: &str, is_ready: Option<bool>) {
         let proxy = PodFacts {
-            node: node.to_owned(),
+            node: node.into(),
             is_proxy: is_ready.is_some(),
             is_ready_proxy: is_ready == Some(true),
             ..PodFacts::default()
