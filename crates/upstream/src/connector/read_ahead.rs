@@ -38,7 +38,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.unread.is_empty() {
-            this.unread.reserve(this.size_bytes);
+            if !this.unread.try_reclaim(this.size_bytes) {
+                this.unread = BytesMut::with_capacity(this.size_bytes);
+            }
             ready!(pin!(this.socket.read_buf(&mut this.unread)).poll(cx))?;
         }
         let n_bytes = this.unread.len().min(buf.remaining());
