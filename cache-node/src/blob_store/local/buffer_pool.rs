@@ -12,7 +12,7 @@ use crate::blob_store::CHUNK_BYTES;
 pub(super) const CHUNK_BUFFERS: usize = 6;
 /// Number of unused buffers for chunks that stay allocated.
 const IDLE_MAX: usize = 2;
-/// Size of a small buffer: what TLS encrypts at once. A slow client keeps two in memory.
+/// Size of a small buffer. A slow client keeps two in memory.
 pub(super) const PART_BYTES: usize = 64 << 10;
 /// Alignment of buffer addresses, in bytes.
 ///

@@ -58,18 +58,38 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for LargeWrites<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use futures::FutureExt;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, duplex};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio_rustls::rustls::pki_types::PrivateKeyDer;
+    use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
 
     use super::*;
 
     #[tokio::test]
-    async fn next_write_waits_until_the_socket_has_taken_the_previous_write() {
-        let (socket, mut client) = duplex(4);
-        let mut writer = LargeWrites(BufWriter::new(socket));
-        assert_eq!(writer.write(b"123456").await.unwrap(), 6);
-        assert!(writer.write(b"7").now_or_never().is_none());
-        client.read_exact(&mut [0; 4]).await.unwrap();
-        assert_eq!(writer.write(b"7").await.unwrap(), 1);
+    async fn slow_client_keeps_only_one_write_of_limited_size() {
+        let own = rcgen::generate_simple_self_signed(["registry".to_owned()]).unwrap();
+        let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+        let server = ServerConfig::builder().with_no_client_auth();
+        let server = server.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(own.cert.der().clone()).unwrap();
+        let client = ClientConfig::builder()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let (server_socket, client_socket) = duplex(4096);
+        let (server, client) = tokio::join!(
+            TlsAcceptor::from(Arc::new(server)).accept(server_socket),
+            TlsConnector::from(Arc::new(client)).connect("registry".try_into().unwrap(), client_socket),
+        );
+        let (mut server, mut client) = (LargeWrites::new(server.unwrap()), client.unwrap());
+
+        let (large, mut small) = (vec![0; 1 << 20], [0; 10_000]);
+        assert_eq!(server.write(&small).await.unwrap(), small.len());
+        assert!(server.write(&small).now_or_never().is_none());
+        let (written, read) = tokio::join!(server.write(&large), client.read_exact(&mut small));
+        assert_eq!((written.unwrap(), read.unwrap()), (WRITE_BYTES_MAX, small.len()));
     }
 }
