@@ -1,7 +1,8 @@
 //! Watches Kubernetes objects and sends each change to the state.
 //!
 //! A watch that fails is restarted with back-off and lists all objects again. The state keeps the old objects until
-//! that list is complete, and new pods are [followed meanwhile](pending). Objects are reduced to the fields that are kept before they are sent.
+//! that list is complete, and new pods are [followed meanwhile](pending). Objects are reduced to the fields that are
+//! kept before they are sent.
 //!
 //! Watches are renewed often, because a dead connection looks like a cluster in which nothing changes.
 

@@ -1,4 +1,4 @@
-//! Follows the pending pods while all pods are being listed, which takes most of a minute in a large cluster.
+//! Follows the pending pods while all pods are being listed again, which takes most of a minute in a large cluster.
 //!
 //! Only pending pods have a kubelet that waits for the controller, and their list is short. Their watch starts after the first page
 //! of the complete list, so it is never older than that list. It only adds and changes pods: the watch of all pods reports the
@@ -24,12 +24,13 @@ pub(super) type PodEvents = BoxStream<'static, Event<Pod>>;
 #[derive(Default)]
 struct Ahead(HashMap<PodKey, u64>);
 
-/// Returns the events of `all`. During each of its lists, it adds the pods of a new watch from `watch_pending`.
+/// Returns the events of `all`. During each relist, it adds the pods of a new watch from `watch_pending`. The first list gets no
+/// such watch, because nothing is planned before that list is complete.
 pub(super) fn with_pending(
     mut all: PodEvents,
     watch_pending: impl Fn() -> PodEvents,
 ) -> impl Stream<Item = Event<Pod>> {
-    let (mut pending, mut ahead) = (None::<PodEvents>, Ahead::default());
+    let (mut pending, mut ahead, mut has_listed) = (None::<PodEvents>, Ahead::default(), false);
     stream::poll_fn(move |cx| {
         loop {
             if let Some(Poll::Ready(Some(event))) = pending.as_mut().map(|pending| pending.poll_next_unpin(cx)) {
@@ -42,9 +43,9 @@ pub(super) fn with_pending(
             let event = ready!(all.poll_next_unpin(cx));
             match &event {
                 Some(Event::Init) => (pending, ahead) = (None, Ahead::default()),
-                Some(Event::InitApply(_)) => _ = pending.get_or_insert_with(&watch_pending),
-                Some(Event::InitDone) => pending = None,
-                Some(Event::Apply(_) | Event::Delete(_)) | None => {}
+                Some(Event::InitApply(_)) if has_listed => _ = pending.get_or_insert_with(&watch_pending),
+                Some(Event::InitDone) => (pending, has_listed) = (None, true),
+                Some(Event::InitApply(_) | Event::Apply(_) | Event::Delete(_)) | None => {}
             }
             match &event {
                 Some(Event::InitApply(pod) | Event::Apply(pod) | Event::Delete(pod)) if ahead.is_outdated(pod) => {}
@@ -139,6 +140,10 @@ mod tests {
 
     fn listing() -> Watches {
         let mut watches = Watches::new();
+        watches.of_all(Event::Init);
+        watches.of_all(Event::InitApply(pod("first", 1)));
+        assert!(!watches.watches_pending(), "this is the first list");
+        watches.of_all(Event::InitDone);
         watches.of_all(Event::Init);
         assert!(
             !watches.watches_pending(),
