@@ -284,11 +284,10 @@ impl Meter<'_> {
 
     fn end(&self, sampling: Sampling, ended: Instant) -> Result<Period> {
         let seconds = (ended - sampling.began).as_secs_f64();
-        let (waits, n_waiting) = self.node.take_waits();
+        let waits = self.node.take_waits();
         let mut waits: Vec<u32> = waits
             .iter()
             .map(|wait| u32::try_from(wait.as_millis()).unwrap_or(u32::MAX))
-            .chain(std::iter::repeat_n(u32::MAX, n_waiting))
             .collect();
         #[expect(clippy::cast_precision_loss, reason = "far less than 2^52 bytes")]
         let mebibytes_max = sampling.bytes_max as f64 / (1024.0 * 1024.0);
@@ -369,7 +368,7 @@ impl std::fmt::Display for Figures {
                 self.prefetch.cpu_percent,
                 10.0,
             ),
-            at_most("controller: MiB at most", most, 256.0),
+            at_most("controller: MiB at most", most, 246.0),
             at_most("events of waiting pods in the busiest second", events, 10.0),
             at_most(
                 "further writes a second while pods wait",

@@ -73,10 +73,12 @@ impl CacheNode {
         }
     }
 
-    /// Returns how long nodes waited until their access was reported since the last call, and how many still wait.
-    pub(crate) fn take_waits(&self) -> (Vec<Duration>, usize) {
+    /// Returns how long nodes waited until their access was reported since the last call, and how long others have waited so far.
+    pub(crate) fn take_waits(&self) -> Vec<Duration> {
         let mut waits = lock(&self.waits);
-        (std::mem::take(&mut waits.ended), waits.running.len())
+        let mut all = std::mem::take(&mut waits.ended);
+        all.extend(waits.running.values().map(|since| since.elapsed()));
+        all
     }
 }
 
