@@ -9,8 +9,8 @@ use crate::access::{Access, beside_this_test};
 use crate::recording::Recording;
 use crate::shell;
 
-/// Timeout of a command of `tools/cluster`; `up` itself takes seven seconds.
-const DEADLINE: Duration = Duration::from_secs(180);
+/// Timeout of a command of `tools/cluster`. `up` takes seven seconds, but publishing an image of 5 GB takes minutes.
+const DEADLINE: Duration = Duration::from_secs(600);
 
 /// A source registry of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,12 @@ const LABEL_ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 
 /// Runs a story on a new installation with prefetching, and removes both.
 fn with_prefetching(story: impl FnOnce(&Fixture) -> Result<()>) {
-    let mut fixture = Fixture::own_with_values(&ENABLED);
+    with_prefetching_and(&[], story);
+}
+
+/// Does the same with further arguments for Helm.
+fn with_prefetching_and(values: &[&str], story: impl FnOnce(&Fixture) -> Result<()>) {
+    let mut fixture = Fixture::own_with_values(&[&ENABLED, values].concat());
     let label = |label: String| {
         fixture
             .cluster()

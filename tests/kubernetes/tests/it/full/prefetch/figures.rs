@@ -9,7 +9,9 @@ use kubernetes_e2e::pods::is_ready;
 use kubernetes_e2e::{Fixture, NAMESPACE, Pod, wait};
 use serde_json::{Value, json};
 
-use super::{apply, ensure_on, publish, wait_incomplete, wait_ready, wait_without_pods, with_prefetching};
+use super::{
+    apply, ensure_on, publish, wait_incomplete, wait_ready, wait_without_pods, with_prefetching, with_prefetching_and,
+};
 use crate::full::{READY, RUNNING, pods_of};
 
 const N_IMAGES: usize = 10;
@@ -131,10 +133,12 @@ fn figures_of_a_pod_with_an_image_of_500_megabytes() {
 }
 
 #[test]
-#[ignore = "long: 600 s, needs the test cluster"]
+#[ignore = "long: 390 s, needs the test cluster"]
 fn figures_of_a_pod_with_an_image_of_5_gigabytes() {
-    // `publish` counts in MiB.
-    with_prefetching(|fixture| time_starts(fixture, &fixture.cluster().nodes()?[0], 4768, 1000));
+    with_prefetching_and(&["--set", "registry.persistence.size=20Gi"], |fixture| {
+        // `publish` counts in MiB.
+        time_starts(fixture, &fixture.cluster().nodes()?[0], 4768, 1000)
+    });
 }
 
 /// Prints how long a pod takes to start on `node`, with a new image from a registry that sends `megabits` per second.
@@ -160,7 +164,9 @@ fn time_starts(fixture: &Fixture, node: &str, megabytes: u32, megabits: u32) -> 
     })?;
     let selector = json!({"matchLabels": {"kubernetes.io/hostname": node}});
     apply(fixture, &name, json!({"images": [image], "nodeSelector": selector}))?;
-    wait_ready(fixture, &name)?;
+    cluster.wait_for(&["prefetch", &name], "ready", LARGE_PULL, |prefetch| {
+        prefetch["status"]["conditions"][0]["status"] == "True"
+    })?;
     wait_without_pods(fixture)?;
     ensure_on(fixture, &[node.to_owned()], std::slice::from_ref(&image))?;
     print_start(fixture, "prefetched", &pod("prefetched"), node)?;
