@@ -5,8 +5,8 @@
 //! verified each chunk before it sent it, and at 1.7 GB/s a hash would take half of the cost of passing the bytes on.
 //! Everything else is hashed: bytes from the source registry, bytes over a link without TLS, and bytes that a cache
 //! node relays while it is still fetching them. The cache node verifies such a fill only at its end, so if the fill
-//! fails earlier, the bytes already relayed are unverified. A fill also comes at the source's speed, at which a hash
-//! costs next to nothing.
+//! fails earlier, the bytes already relayed are unverified. Their hash lets the body continue from any other backend
+//! (ADR 4).
 //!
 //! One case remains: a body that began from a stored replica and can only continue with bytes that must be hashed.
 //! Sending a stored replica is quick, so this is rare. Then the new backend is read from the start and hashed, and the
