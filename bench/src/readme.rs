@@ -49,7 +49,7 @@ const CHARTS: [(&str, &str, [Bar; 4]); 4] = [
             ("distribution, 1 pull", "| distribution with TLS |", 1),
             ("kuik, 1 pull", "| kuik: proxy and cache node", 1),
             ("distribution, 64 pulls", "| distribution with TLS |", 3),
-            ("kuik, 64 pulls", "| kuik: proxy and cache node", 3),
+            ("kuik, 64 on 16 nodes", "| kuik: proxy and cache node", 3),
         ],
     ),
 ];
