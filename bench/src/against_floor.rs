@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::contender::{Contenders, Role};
 use crate::machine::Machine;
-use crate::report::{Target, at_least, at_most, table};
+use crate::output::{Target, at_least, at_most, table};
 use crate::statistics::median;
 use crate::throughput::{self, CROWD, Throughput};
 

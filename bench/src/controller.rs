@@ -27,7 +27,7 @@ use self::api_server::ApiServer;
 use self::cache_node::CacheNode;
 use self::churn::Churn;
 use self::objects::Deployment;
-use crate::report::{Target, at_most};
+use crate::output::{Target, at_most};
 use crate::statistics::percentile;
 
 /// Timeout of the start, when the controller reads all pods, creates an object for each image, and writes its status.

@@ -22,6 +22,7 @@ mod machine;
 mod measure;
 mod metadata;
 mod nginx;
+mod output;
 mod planning;
 mod plot;
 mod rate;

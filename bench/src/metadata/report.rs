@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::output::{Target, at_least, at_most};
 use crate::rate::Rate;
-use crate::report::{Target, at_least, at_most};
 use crate::statistics::median;
 
 /// The longest time without a commit.

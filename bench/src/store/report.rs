@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::report::{at_least, at_most};
+use crate::output::{at_least, at_most};
 use crate::statistics::median;
 use crate::transfer::Transfer;
 
