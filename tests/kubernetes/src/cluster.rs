@@ -12,6 +12,7 @@ use crate::access::{Access, beside_this_test};
 use crate::infrastructure::Infrastructure;
 use crate::names::NAMESPACE;
 use crate::recording::Recording;
+use crate::release::Release;
 use crate::{shell, wait};
 
 /// Timeout of one `kubectl` or `helm` command. An upgrade sends over a hundred requests, and an API server that shares two
@@ -74,6 +75,17 @@ impl Cluster {
     /// If it fails, with its message.
     pub fn kubectl_kuik(&self, arguments: &[&str]) -> Result<String> {
         let (command, _plugins) = self.plugin(arguments)?;
+        shell::output(command, None, COMMAND_DEADLINE)
+    }
+
+    /// Runs the command line of an earlier release, and returns what it printed.
+    ///
+    /// # Errors
+    /// If it fails, with its message.
+    pub fn kuik_of(&self, release: &Release, arguments: &[&str]) -> Result<String> {
+        let mut command = self.access.with_kubeconfig();
+        command.arg(release.programs().join("kuik"));
+        command.args(arguments).args(["--namespace", NAMESPACE]);
         shell::output(command, None, COMMAND_DEADLINE)
     }
 

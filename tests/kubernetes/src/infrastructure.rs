@@ -9,8 +9,11 @@ use crate::access::{Access, beside_this_test};
 use crate::recording::Recording;
 use crate::shell;
 
-/// Timeout of a command of `tools/cluster`. `up` takes seven seconds, but publishing an image of 5 GB takes minutes.
-const DEADLINE: Duration = Duration::from_secs(600);
+/// Timeout of a command of `tools/cluster`. `up` takes seven seconds.
+const DEADLINE: Duration = Duration::from_secs(180);
+
+/// Timeout for publishing an image, which may have several gigabytes.
+const PUBLISH_DEADLINE: Duration = Duration::from_secs(600);
 
 /// A source registry of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -373,7 +376,11 @@ impl Infrastructure {
     }
 
     fn output(&self, arguments: &[&str]) -> Result<String> {
-        shell::output(self.access.script(arguments), None, DEADLINE)
+        let deadline = match arguments {
+            ["publish", ..] => PUBLISH_DEADLINE,
+            _ => DEADLINE,
+        };
+        shell::output(self.access.script(arguments), None, deadline)
     }
 }
 

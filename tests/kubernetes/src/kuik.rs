@@ -8,11 +8,12 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::access::{beside_this_test, checkout, with_env};
+use crate::access::{beside_this_test, with_env};
 use crate::cluster::Cluster;
 use crate::infrastructure::Infrastructure;
-use crate::installer::{CHART, Installer};
+use crate::installer::Installer;
 use crate::names::{NAMESPACE, PROXY_NAMESPACE, RELEASE};
+use crate::release::Release;
 use crate::{shell, wait};
 
 /// Environment variable with kuik's image, for clusters that the tests did not create.
@@ -27,9 +28,6 @@ const OWN_IMAGE: &str = "system.kuik.test/kuik:e2e";
 
 /// Timeout for packing an image; the first time it downloads libraries.
 const PACK_DEADLINE: Duration = Duration::from_secs(300);
-
-/// Timeout for the programs of an earlier version, which are built on first use.
-const BUILD_DEADLINE: Duration = Duration::from_secs(3600);
 
 /// Timeout from a change until all pods are ready. A minute is enough, unless a container exits and the kubelet delays
 /// its restart.
@@ -73,25 +71,11 @@ impl Kuik {
         values: &[&str],
     ) -> Result<Self> {
         let infra = cluster.infra().context("a cluster that images can be pushed to")?;
-        let mut build = Command::new(checkout().join("tools/build-release"));
-        build.arg(commit);
-        let programs = shell::output(build, None, BUILD_DEADLINE)?;
+        let release = Release::of(commit)?;
         let old_image = format!("system.kuik.test/kuik:{commit}");
-        push_image(infra, Path::new(programs.trim_end()), &old_image)?;
-        let source = tempfile::tempdir().context("create a directory for the chart")?;
-        let mut archive = Command::new("git");
-        archive.arg("-C").arg(checkout()).args(["archive", "--output"]);
-        archive.arg(source.path().join("chart.tar")).args([commit, CHART]);
-        shell::output(archive, None, PACK_DEADLINE)?;
-        let mut unpack = Command::new("tar");
-        unpack
-            .arg("--directory")
-            .arg(source.path())
-            .args(["--extract", "--file"]);
-        unpack.arg(source.path().join("chart.tar"));
-        shell::output(unpack, None, PACK_DEADLINE)?;
+        push_image(infra, release.programs(), &old_image)?;
         let started = wait::now();
-        installer.install_chart(cluster, &source.path().join(CHART), &old_image, values)?;
+        installer.install_chart(cluster, &release.chart(), &old_image, values)?;
         wait_ready(cluster, READY_DEADLINE)?;
         Ok(Self {
             image: image.to_owned(),

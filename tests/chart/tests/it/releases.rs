@@ -86,6 +86,27 @@ fn assert_no_new_key(commit: &str, number: u8) {
 }
 
 #[test]
+#[ignore = "long: 10 s, needs Helm and earlier releases"]
+fn values_files_of_the_fourth_release_still_render() {
+    let git = |arguments: &[&str]| {
+        let mut git = Command::new("git");
+        let output = git.args(arguments).current_dir(workspace_root()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let paths = git(&["ls-tree", "-r", "--name-only", "62c49fe4", "charts"]);
+    let is_values = |path: &&str| path.ends_with("values.yaml") || path.ends_with("values-ha.yaml");
+    let paths: Vec<&str> = paths.lines().filter(is_values).collect();
+    assert_eq!(paths.len(), 9);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for path in paths {
+        std::fs::write(&file, git(&["show", &format!("62c49fe4:{path}")])).unwrap();
+        let objects = chart().file(file.path().to_str().unwrap()).render();
+        assert_eq!(objects.of("StatefulSet").count(), 1, "{path}");
+    }
+}
+
+#[test]
 #[ignore = "needs Helm"]
 fn only_this_version_gets_its_new_storage_keys() {
     let chart = chart().set("registry.persistence.enabled=false");

@@ -18,6 +18,7 @@ mod figures;
 mod freshness;
 mod installs;
 mod issuer;
+mod last_release;
 mod leak;
 mod mirror_mode;
 mod mirrors;

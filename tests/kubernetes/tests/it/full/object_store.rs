@@ -139,7 +139,7 @@ pub(super) fn store_image(fixture: &Fixture, node: &str, number: u32) -> Result<
     Ok(image)
 }
 
-fn pull_all(fixture: &Fixture, node: &str, images: &[String]) -> Result<()> {
+pub(super) fn pull_all(fixture: &Fixture, node: &str, images: &[String]) -> Result<()> {
     images
         .iter()
         .try_for_each(|image| fixture.infra().pull(node, &format!("localhost:7439/{image}")))

@@ -11,7 +11,7 @@ use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, pods_of, traf
 const FIRST_RELEASE: (&str, Installer) = ("0cdc728", Installer::Helm3);
 const SECOND_RELEASE: &str = "8a36b19e";
 const THIRD_RELEASE: &str = "d649f581";
-const FOURTH_RELEASE: &str = "62c49fe4";
+pub(super) const FOURTH_RELEASE: &str = "62c49fe4";
 
 /// Settings with which an upgrade only replaces cache nodes whose pods are deleted by hand.
 const BY_HAND: [&str; 4] = [
@@ -68,6 +68,7 @@ fn upgrade_with_the_source_down(commit: &str) {
         kuik.upgrade(cluster, &VOLUMES, READY)
     }));
     fixture.must(tally.check());
+    fixture.must(tally.check_speed());
     let status = fixture.must(cluster.kubectl_kuik(&["status", "--output=wide"]));
     assert_eq!(status.matches(env!("CARGO_PKG_VERSION")).count(), 3, "{status}");
     fixture.remove_kuik();

@@ -30,6 +30,9 @@ const PULLS_PERCENT_MIN: usize = 70;
 /// several seconds for each.
 const PODS_PERCENT_MIN: usize = 3;
 
+/// The longest time that a pull of a cached image may take during a planned change.
+const CACHED_PULL_MAX: Duration = Duration::from_secs(10);
+
 /// Timeout for the last pods to finish. A kubelet that cannot keep up is late, which is no failed pull.
 const FINISHED: Duration = Duration::from_secs(120);
 
@@ -63,6 +66,12 @@ impl Tally {
         println!("{self}");
         ensure!(self.failures.is_empty(), "pulls failed: {:#?}", self.failures);
         self.check_number("pulls", self.n_pulls, PULLS_PERCENT_MIN)
+    }
+
+    /// Fails if a pull was slower than a planned change allows.
+    pub(crate) fn check_speed(&self) -> Result<()> {
+        ensure!(self.slowest <= CACHED_PULL_MAX, "a pull took {:?}", self.slowest);
+        Ok(())
     }
 
     fn check_number(&self, what: &str, n: usize, percent: usize) -> Result<()> {

@@ -1,0 +1,156 @@
+//! A full cache of the last release is upgraded, rolled back and upgraded again, while pods start and new images arrive.
+//!
+//! Its operator changes nothing else: the values file, the scripts and the plugin are still those of the last release.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use kubernetes_e2e::{Fixture, Installer, Kuik, Release, Source};
+use serde_json::Value;
+
+use crate::full::backup::wait_complete;
+use crate::full::object_store::{self, Store};
+use crate::full::releases::FOURTH_RELEASE;
+use crate::full::tag_rules::delete_at_source;
+use crate::full::{READY, traffic};
+
+/// The quota of [`object_store::VALUES`], which holds eight images of [`MEGABYTES`].
+const SMALL_VOLUMES: &str = "registry.persistence.enabled=true,registry.persistence.quota=256Mi";
+const MEGABYTES: u32 = 25;
+/// More images than the disks can hold.
+const N_IMAGES: usize = 10;
+
+#[test]
+#[ignore = "long: 800 s, needs the test cluster and earlier releases"]
+fn full_volumes_are_upgraded_rolled_back_and_upgraded_again() {
+    let mut fixture = Fixture::bare_own();
+    fixture.remove_kuik();
+    let upgraded = fixture.must(upgrade_twice(&fixture, SMALL_VOLUMES, || Ok(())));
+    let evicted = upgraded.others.iter().filter(|image| !upgraded.listed.contains(image));
+    assert!(evicted.count() > 3, "the cache was not full: {:?}", upgraded.listed);
+    fixture.must(pull_without_sources(
+        &fixture,
+        &[upgraded.kept, upgraded.listed].concat(),
+    ));
+    fixture.remove_kuik();
+}
+
+#[test]
+#[ignore = "long: 800 s, needs the test cluster, an object store and earlier releases"]
+fn full_disks_with_an_object_store_are_upgraded_rolled_back_and_upgraded_again() {
+    let mut fixture = Fixture::bare_own();
+    fixture.remove_kuik();
+    let install_store = || Store::new(&fixture)?.install(&fixture);
+    let upgraded = fixture.must(upgrade_twice(&fixture, object_store::VALUES, install_store));
+    fixture.must(pull_without_sources(
+        &fixture,
+        &[upgraded.kept, upgraded.others].concat(),
+    ));
+    fixture.must(Store::remove(fixture.cluster()));
+    fixture.remove_kuik();
+}
+
+/// The images of a test, after its last upgrade.
+struct Upgraded {
+    /// A pinned image and an only copy. They are the oldest images, but must stay.
+    kept: Vec<String>,
+    /// The images that were cached afterwards. Their registry still has them.
+    others: Vec<String>,
+    /// The images that `kuik images` lists as complete.
+    listed: Vec<String>,
+}
+
+fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce() -> Result<()>) -> Result<Upgraded> {
+    let cluster = fixture.cluster();
+    let release = Release::of(FOURTH_RELEASE)?;
+    // Many users begin their values file as a copy of the chart's.
+    let file = release.chart().join("values.yaml");
+    let values = ["--values", &file.to_string_lossy(), "--set", settings];
+    let kuik = Kuik::install_released(cluster, fixture.image(), (FOURTH_RELEASE, Installer::Helm3), &values)?;
+    after_install()?;
+    let kept = cache_images_that_must_stay(fixture, &release)?;
+    let fill = (0..N_IMAGES).map(|number| warm(fixture, &release, &format!("old-{number}")));
+    let mut others = fill.collect::<Result<Vec<_>>>()?;
+    let released_fields = json_fields(&kept[0], |arguments| cluster.kuik_of(&release, arguments))?;
+
+    let tally = traffic::during(fixture, "steady", || {
+        kuik.upgrade(cluster, &values, READY)?;
+        others.push(warm(fixture, &release, "upgraded")?);
+        kuik.rollback(cluster, READY)?;
+        others.push(warm(fixture, &release, "rolled-back")?);
+        kuik.upgrade(cluster, &values, READY)?;
+        cluster.kubectl_kuik(&["finalize-upgrade"])?;
+        others.push(warm(fixture, &release, "finalized")?);
+        Ok(())
+    })?;
+    tally.check()?;
+    tally.check_speed()?;
+
+    let fields = json_fields(&kept[0], |arguments| cluster.kubectl_kuik(arguments))?;
+    let missing: Vec<_> = released_fields.difference(&fields).collect();
+    ensure!(missing.is_empty(), "scripts no longer find {missing:?}");
+    let listed = complete_images(&cluster.kuik_of(&release, &["images", "--output=json"])?)?;
+    ensure!(kept.iter().all(|image| listed.contains(image)), "{listed:?}");
+    Ok(Upgraded { kept, others, listed })
+}
+
+fn cache_images_that_must_stay(fixture: &Fixture, release: &Release) -> Result<Vec<String>> {
+    let kuik = |arguments: &[&str]| fixture.cluster().kuik_of(release, arguments);
+    let (pinned, lost) = (warm(fixture, release, "pinned")?, warm(fixture, release, "lost")?);
+    kuik(&["pin", &pinned])?;
+    let explained: Value = serde_json::from_str(&kuik(&["explain", "--output=json", &lost])?)?;
+    delete_at_source(fixture, "lost", explained["digest"].as_str().context("a digest")?)?;
+    Ok(vec![pinned, lost])
+}
+
+/// Publishes a new image, and caches it with the plugin of the `release`.
+fn warm(fixture: &Fixture, release: &Release, name: &str) -> Result<String> {
+    let image = fixture
+        .infra()
+        .publish_sized(Source::Public, &format!("{name}:1"), MEGABYTES)?;
+    fixture.cluster().kuik_of(release, &["warm", &image])?;
+    wait_complete(fixture.cluster(), &image)?;
+    Ok(image)
+}
+
+fn complete_images(json: &str) -> Result<Vec<String>> {
+    let list: Value = serde_json::from_str(json)?;
+    let images = list["images"].as_array().context("a list of images")?.iter();
+    let complete = images.filter(|image| image["complete"] == true);
+    let name = |image: &Value| Some(format!("{}:{}", image["repository"].as_str()?, image["tag"].as_str()?));
+    complete.map(|image| name(image).context("a name")).collect()
+}
+
+fn pull_without_sources(fixture: &Fixture, images: &[String]) -> Result<()> {
+    fixture.infra().stop_sources()?;
+    object_store::pull_all(fixture, &fixture.cluster().nodes()?[1], images)
+}
+
+/// Returns the fields that a script can read in the JSON output of `kuik`, each with its command and its type.
+fn json_fields(image: &str, kuik: impl Fn(&[&str]) -> Result<String>) -> Result<BTreeSet<String>> {
+    let commands: [&[&str]; 4] = [&["status"], &["images"], &["explain", image], &["history", image]];
+    let mut fields = BTreeSet::new();
+    for command in commands {
+        let output = kuik(&[command, &["--output=json"]].concat())?;
+        add_fields(&mut fields, command[0], &serde_json::from_str(&output)?);
+    }
+    Ok(fields)
+}
+
+fn add_fields(fields: &mut BTreeSet<String>, path: &str, value: &Value) {
+    let kind = match value {
+        Value::Object(object) => {
+            let add = |(key, value)| add_fields(fields, &format!("{path}.{key}"), value);
+            return object.iter().for_each(add);
+        }
+        Value::Array(items) => {
+            let add = |item| add_fields(fields, &format!("{path}[]"), item);
+            return items.iter().for_each(add);
+        }
+        Value::Null => return,
+        Value::Bool(_) => "boolean",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+    };
+    fields.insert(format!("{path}: {kind}"));
+}
