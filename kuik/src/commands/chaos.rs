@@ -30,6 +30,7 @@ use drill::preview::Preview;
 use drill::report::{Heading, Report, Verdict};
 use drill::timeline::Timeline;
 use oci::ImageReference;
+use proto::report::SourceTrouble;
 use reports::images::Catalog;
 use reports::text::{count, now_ms};
 use tokio::time::{Instant, sleep};
@@ -60,8 +61,7 @@ pub(crate) struct ChaosArguments {
     /// Only clean up after an earlier drill that was killed
     #[arg(long, conflicts_with = "dry_run")]
     clean: bool,
-    /// Include the step that kills all cache nodes even if real pulls would then fail, or would bypass a freeze or a
-    /// cool-down
+    /// Include all steps even if real pulls would then fail, or would bypass a recall, a freeze or a cool-down
     #[arg(long)]
     force: bool,
     /// HTML file for the report
@@ -216,6 +216,20 @@ impl<'a> Drill<'a> {
         })
     }
 
+    fn skip_harmful_steps(&self, plan: &mut Plan, failing: &[SourceTrouble]) {
+        let with_advice = |reason: String| format!("{reason}; --force accepts that");
+        if let Some(reason) = images::why_cache_is_needed(&self.catalog, failing).map(with_advice) {
+            plan.keep_replicas(&self.install, &reason);
+        }
+        if let Some(reason) = images::why_cache_must_refuse(&self.catalog).map(with_advice) {
+            // New pods are not rewritten during these steps.
+            let bypassed = plan
+                .steps
+                .extract_if(.., |step| matches!(step, Step::All | Step::Webhook));
+            plan.skipped.extend(bypassed.map(|step| step.skipped(&reason)));
+        }
+    }
+
     async fn run(&self, site: &impl Site) -> Result<Ended, Failure> {
         if let Some(lack) = self.install.lack_of_redundancy() {
             let mut report = self.report(self.heading(site, &[]), Timeline::default(), vec![lack]);
@@ -225,10 +239,8 @@ impl<'a> Drill<'a> {
         let samples = images::choose(self.cluster, &self.catalog, &self.arguments.image).await?;
         let mut plan = Plan::new(&self.install, &self.arguments.optional_steps());
         let failing = self.cluster.status().await.map_err(Failure::failed)?.sources;
-        if !self.arguments.force
-            && let Some(reason) = images::why_cache_is_needed(&self.catalog, &failing)
-        {
-            plan.keep_replicas(&self.install, &format!("{reason}; --force accepts that"));
+        if !self.arguments.force {
+            self.skip_harmful_steps(&mut plan, &failing);
         }
         check_writable(&self.arguments.report)?;
         let preview = Preview::new(self.heading(site, &samples), &plan, &self.install);

@@ -41,7 +41,9 @@ pub(super) async fn choose(
             Some(row) => sample(cluster, row).await,
             None => None,
         };
-        let unusable = || format!("{name} is not a completely cached public image: name one as kuik images lists it");
+        let unusable = || {
+            format!("{name} is not a completely cached public image, or is recalled: name one as kuik images lists it")
+        };
         samples.push(found.ok_or_else(|| Failure::failed(unusable()))?);
     }
     let mut rows: Vec<&ImageRow> = catalog
@@ -72,7 +74,7 @@ pub(super) async fn choose(
 }
 
 fn is_usable(row: &ImageRow) -> bool {
-    row.image.complete && !row.image.private && !row.image.removed
+    row.image.complete && !row.image.private && !row.image.removed && !row.is_recalled()
 }
 
 /// Whether a row is the signature or attestation of another image. Nodes of earlier releases report no subject.
@@ -107,6 +109,12 @@ pub(super) fn why_cache_is_needed(catalog: &Catalog, failing: &[SourceTrouble]) 
         };
         Some(format!("pulls of {} would {effect}", row.name))
     })
+}
+
+/// Returns why no pod may go around the cache, if an image is recalled.
+pub(super) fn why_cache_must_refuse(catalog: &Catalog) -> Option<String> {
+    let recalled = catalog.rows.iter().find(|row| row.is_recalled())?;
+    Some(format!("new pods could get {}, which is recalled", recalled.name))
 }
 
 async fn sample(cluster: &Cluster, row: &ImageRow) -> Option<Sample> {

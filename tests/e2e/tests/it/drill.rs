@@ -129,6 +129,24 @@ fn drill_pulls_no_signature_and_leaves_a_cache_node_if_real_pulls_need_one() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
+fn drill_pulls_no_recalled_image_and_lets_no_pod_around_its_recall() {
+    let world = World::start(|cluster, _| cluster.restart(true));
+    let app = cached(&world);
+    let bad = image("library/bad").layer("malware").build();
+    world.source.push(&bad);
+    cache(&world, &bad);
+    world.say(&["recall", "--yes", "--reason", "malware", &name(&bad)]);
+    let file = world.cluster.data().with_file_name("drill.html");
+
+    let (_, careful, _) = drill(&world, &file, &["--dry-run", "--output=json"]);
+    assert!(!careful.contains("until a cache node is back") && careful.contains("which is recalled"));
+    let (_, forced, _) = drill(&world, &file, &["--dry-run", "--output=json", "--force"]);
+    assert!(forced.contains("until a cache node is back"));
+    assert!(forced.contains(&name(&app)) && !forced.contains("library/bad"));
+}
+
+#[test]
 fn drill_changes_nothing_unless_it_is_safe_and_confirmed() {
     let mut world = World::start(|cluster, _| cluster.restart(true));
     let file = world.cluster.data().with_file_name("drill.html");
