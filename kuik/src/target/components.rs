@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proto::mirror::ANNOTATION_ADMIN_PORT;
+use reports::ApiReason;
 use tokio::time::timeout;
 
 use super::installation::Installation;
@@ -32,13 +33,20 @@ pub(crate) async fn check(arguments: &ClusterArguments, installation: &Installat
         tokio::join!(
             kubectl.list::<Workload>(namespace, &["deployments", SELECTOR]),
             kubectl.list::<Object>(namespace, &["mutatingwebhookconfigurations", SELECTOR]),
+            missing_definitions(&kubectl),
         )
     };
-    let Ok((deployments, webhooks)) = timeout(TIMEOUT, lists).await else {
+    let Ok((deployments, webhooks, definitions)) = timeout(TIMEOUT, lists).await else {
         return Problems::default();
     };
     let deployments = deployments.unwrap_or_default();
     let mut warnings = Vec::from_iter(deployments.iter().filter_map(without_pods));
+    warnings.extend(definitions.iter().map(|name| {
+        format!(
+            "the CRD {name}.kuik.enix.io is missing, so the controllers do not work: run helm upgrade, or apply the \
+             chart's files/crds"
+        )
+    }));
     let is_unregistered = webhooks.is_ok_and(|webhooks| webhooks.is_empty());
     if is_unregistered {
         let missing = "the webhook's configuration is missing, as during an uninstall, so the webhook sees no new pods; to \
@@ -52,6 +60,20 @@ pub(crate) async fn check(arguments: &ClusterArguments, installation: &Installat
         warnings,
         is_bypassed: lacks_webhook && !is_mirror(&kubectl, installation).await,
     }
+}
+
+/// Returns the custom resources that the controllers need and the API server lacks. Every user may ask for that list.
+async fn missing_definitions(kubectl: &Kubectl) -> Vec<&'static str> {
+    let served = match kubectl.run(None, &["get", "--raw=/apis/kuik.enix.io/v1alpha1"]).await {
+        Ok(served) => served,
+        Err(error) if error.reason() == Some(ApiReason::NotFound) => String::new(),
+        Err(_) => return Vec::new(),
+    };
+    let is_missing = |name: &&str| !served.contains(&format!("\"{name}\""));
+    ["cachedimages", "repositories"]
+        .into_iter()
+        .filter(is_missing)
+        .collect()
 }
 
 async fn is_mirror(kubectl: &Kubectl, installation: &Installation) -> bool {

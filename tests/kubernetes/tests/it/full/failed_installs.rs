@@ -139,3 +139,22 @@ fn uninstall_twice(fixture: &Fixture, installer: Installer) -> Result<()> {
     recreate(&image)?;
     cluster.kubectl(&["delete", "deployment", "tool"]).map(drop)
 }
+
+#[test]
+#[ignore = "long: 80 s, needs the test cluster"]
+fn status_names_a_missing_crd_until_an_upgrade_restores_it() {
+    let mut fixture = Fixture::own_with_values(&[]);
+    let cluster = fixture.cluster();
+    let wait_for_warning = |is_expected: bool| {
+        let has_status = || {
+            let status = cluster.kubectl_kuik(&["status"])?;
+            Ok((status.contains("cachedimages.kuik.enix.io is missing") == is_expected).then_some(()))
+        };
+        fixture.must(wait::until(RUNNING, "the status", has_status));
+    };
+    fixture.must(cluster.kubectl(&["delete", "crd", "cachedimages.kuik.enix.io"]));
+    wait_for_warning(true);
+    fixture.must(fixture.kuik().upgrade(cluster, &[], READY));
+    wait_for_warning(false);
+    fixture.remove_kuik();
+}
