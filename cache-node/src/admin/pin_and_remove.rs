@@ -94,7 +94,7 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
             Change::Unpin if is_unknown => "was not pinned; kuik images --only pinned lists the pinned images",
             _ if is_unknown => "is not cached",
             Change::Pin => {
-                "is pinned, and fetched in the background if it exists; to wait until it is cached, run kuik warm"
+                "is pinned, and fetched in the background if it exists; kuik explain shows when it is cached"
             }
             Change::Unpin => "is not pinned any more",
             Change::Remove => {

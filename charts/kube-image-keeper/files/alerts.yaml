@@ -147,7 +147,7 @@
         severity: warning
       annotations:
         summary: The cache is filling up, and may have to evict images that only it has
-        description: "Unused images in {{ $labels.namespace }} that their registries have lost will make room for images in use. kubectl kuik images --only only-copy lists them: pin or save those that you need."
+        description: "Unused images in {{ $labels.namespace }} that their registries have lost will make room for images that are pulled or pinned. kubectl kuik images --only only-copy lists them: pin or save those that you need."
     - alert: KubeImageKeeperProxyGoesAround
       expr: sum by (namespace, cache_node) (min_over_time(kube_image_keeper_proxy_node_breaker_open[10m])) > 0
       for: 5m
@@ -217,7 +217,7 @@
         severity: warning
       annotations:
         summary: No controller is the leader
-        description: "Pulls work. But new pods pull private images directly, certificates are not renewed, and CachedImages are not updated. Check the controllers' logs."
+        description: "Pulls work. But new pods pull private images directly, certificates are not renewed, new recalls have no effect, startup taints stay, and CachedImages are not updated. Check the controllers' logs."
     - alert: KubeImageKeeperActionsFail
       expr: sum by (namespace) (rate(kube_image_keeper_controller_actions_failed_total[15m])) > 0
       for: 1h

@@ -55,7 +55,7 @@ pub struct PrefetchSpec {
     /// keep the image that they have for a tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_interval: Option<String>,
-    /// Number of nodes that pull at the same time. If absent, 5 at first, and then as many as have the images.
+    /// Number of nodes that pull at the same time. If absent, 5, or the number of finished nodes if that is higher.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100))]
     pub nodes_at_once: Option<i64>,

@@ -87,7 +87,7 @@ spec:
                     type: object
                 type: object
               nodesAtOnce:
-                description: Number of nodes that pull at the same time. If absent, 5 at first, and then as many as have the images.
+                description: Number of nodes that pull at the same time. If absent, 5, or the number of finished nodes if that is higher.
                 format: int64
                 maximum: 100.0
                 minimum: 1.0

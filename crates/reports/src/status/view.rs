@@ -320,12 +320,14 @@ fn sending(load: Load) -> String {
 
 fn parent_text(nodes: &[MemberStatus]) -> Option<String> {
     let reports = Vec::from_iter(nodes.iter().filter_map(|node| node.status.as_ref()?.parent.as_ref()));
-    let (host, sent) = (
+    let (host, bytes) = (
         &reports.first()?.host,
-        size(reports.iter().map(|parent| parent.blob_bytes).sum()),
+        reports.iter().map(|parent| parent.blob_bytes).sum(),
     );
-    let problem = reports.iter().find_map(|parent| parent.problem.as_ref());
-    let problem = problem.map(|problem| format!("; {problem}")).unwrap_or_default();
+    let problem = reports.iter().find_map(|parent| parent.problem.as_deref());
+    let unasked = (bytes == 0).then_some("it is asked only for the registries in upstream.parent.registries");
+    let problem = problem.or(unasked).map(|problem| format!("; {problem}"));
+    let (sent, problem) = (size(bytes), problem.unwrap_or_default());
     Some(format!("{host} has sent {sent} since the cache nodes started{problem}"))
 }
 
