@@ -59,7 +59,7 @@ impl World {
     async fn pull(&self) -> Result<(oci::Digest, bool), PullError> {
         let pull = Pull::new(&self.node.url, "source.test/team/app", "1");
         let pulled = pull.within(SOON).run().await?;
-        Ok((pulled.root.unwrap(), pulled.answers[0].warning.is_some()))
+        Ok((pulled.root.unwrap(), pulled.warnings[0].is_some()))
     }
 
     async fn pin(&self) {

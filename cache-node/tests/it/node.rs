@@ -25,12 +25,8 @@ async fn let_shared_answers_expire() {
 }
 
 fn is_stale(pulled: &testkit::Pulled) -> bool {
-    pulled.answers.iter().any(|answer| {
-        answer
-            .warning
-            .as_deref()
-            .is_some_and(|warning| warning.starts_with(STALE))
-    })
+    let mut warnings = pulled.warnings.iter().flatten();
+    warnings.any(|warning| warning.starts_with(STALE))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -54,9 +54,6 @@ pub struct Received {
     pub desired: BTreeMap<String, bool>,
     pub platforms: Vec<String>,
     pub bootstrap_images: Vec<String>,
-    /// The last zones.
-    pub zones: proto::v1::SetZonesRequest,
-    pub tag_rules: Vec<proto::v1::RepositoryRules>,
     /// The number of `Admit` requests without an image.
     pub n_probes: usize,
     pub grants: Vec<GrantRequest>,

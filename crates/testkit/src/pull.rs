@@ -11,7 +11,6 @@ use oci::{Descriptor, Digest, DigestMismatch, Manifest, ManifestError, RawManife
 use thiserror::Error;
 use tokio::time::timeout;
 
-pub use client::Answer;
 use client::Client;
 
 /// The default timeout of a pull: long enough for the images of tests, short enough to notice a hang.
@@ -37,8 +36,8 @@ pub struct Pulled {
     pub manifests: BTreeMap<Digest, RawManifest>,
     /// The lengths in bytes of all configs and layers, by digest, verified.
     pub blobs: BTreeMap<Digest, u64>,
-    /// Every response, in order.
-    pub answers: Vec<Answer>,
+    /// The `Warning` header of every response, in order.
+    pub warnings: Vec<Option<String>>,
 }
 
 impl Pulled {
@@ -137,7 +136,7 @@ impl Pull {
         let mut client = Client::new(&self.base_url, self.ns.as_deref());
         match timeout(self.within, self.pull(&mut client)).await {
             Ok(Ok(pulled)) => Ok(Pulled {
-                answers: client.into_answers(),
+                warnings: client.into_warnings(),
                 ..pulled
             }),
             Ok(Err(err)) => Err(err),

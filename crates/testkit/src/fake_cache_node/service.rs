@@ -193,13 +193,11 @@ impl Control for FakeCacheNode {
         Ok(Response::new(SetBootstrapImagesReply {}))
     }
 
-    async fn set_zones(&self, request: Request<SetZonesRequest>) -> Reply<SetZonesReply> {
-        self.state().received.zones = request.into_inner();
+    async fn set_zones(&self, _: Request<SetZonesRequest>) -> Reply<SetZonesReply> {
         Ok(Response::new(SetZonesReply {}))
     }
 
-    async fn set_tag_rules(&self, request: Request<SetTagRulesRequest>) -> Reply<SetTagRulesReply> {
-        self.state().received.tag_rules = request.into_inner().repositories;
+    async fn set_tag_rules(&self, _: Request<SetTagRulesRequest>) -> Reply<SetTagRulesReply> {
         Ok(Response::new(SetTagRulesReply {}))
     }
 

@@ -1,10 +1,9 @@
 //! Sends the requests of a pull, and checks the headers and the body of each response.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
-use distribution::header::{DOCKER_CONTENT_DIGEST, X_KUIK_SOURCE};
+use distribution::header::DOCKER_CONTENT_DIGEST;
 use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, WARNING};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Empty};
@@ -13,29 +12,14 @@ use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use oci::{Descriptor, Digest, ManifestError, MediaType, RawManifest};
-use tokio::time::Instant;
 
 use super::PullError;
-
-/// One response of a pull, without its body.
-#[derive(Debug, Clone)]
-pub struct Answer {
-    pub method: Method,
-    pub target: String,
-    pub status: StatusCode,
-    /// `X-Kuik-Source`, if there was one.
-    pub source: Option<String>,
-    /// `Warning`, if there was one.
-    pub warning: Option<String>,
-    /// The time until the response headers arrived.
-    pub took: Duration,
-}
 
 pub(super) struct Client {
     http: HttpClient<HttpConnector, Empty<Bytes>>,
     base_url: String,
     ns: Option<String>,
-    answers: Vec<Answer>,
+    warnings: Vec<Option<String>>,
 }
 
 impl Client {
@@ -44,12 +28,12 @@ impl Client {
             http: HttpClient::builder(TokioExecutor::new()).build_http(),
             base_url: base_url.trim_end_matches('/').to_owned(),
             ns: ns.map(str::to_owned),
-            answers: Vec::new(),
+            warnings: Vec::new(),
         }
     }
 
-    pub(super) fn into_answers(self) -> Vec<Answer> {
-        self.answers
+    pub(super) fn into_warnings(self) -> Vec<Option<String>> {
+        self.warnings
     }
 
     /// Sends HEAD for a reference, and returns the descriptor of its manifest.
@@ -124,20 +108,12 @@ impl Client {
             request = request.header(ACCEPT, media_type);
         }
         let request = request.body(Empty::new()).map_err(|err| broken(&method, target, err))?;
-        let start = Instant::now();
         let response = self
             .http
             .request(request)
             .await
             .map_err(|err| broken(&method, target, err))?;
-        self.answers.push(Answer {
-            method: method.clone(),
-            target: target.to_owned(),
-            status: response.status(),
-            source: parsed(&response, X_KUIK_SOURCE),
-            warning: parsed(&response, WARNING),
-            took: start.elapsed(),
-        });
+        self.warnings.push(parsed(&response, WARNING));
         if response.headers().contains_key(CONTENT_ENCODING) {
             return Err(contradiction(target, "the response is content-encoded".to_owned()));
         }
