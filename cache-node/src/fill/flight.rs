@@ -98,7 +98,7 @@ impl Flight {
     pub(super) fn join(&self, plan: FillPlan, not_found_cached_for: Duration) -> Result<u64, FillPlan> {
         let mut state = self.lock();
         let joinable = match &state.phase {
-            Phase::Receiving | Phase::Verified => state.has_bytes_from(0),
+            Phase::Receiving | Phase::Verified => state.has_first_byte(),
             Phase::Closing => false,
             Phase::Failed { at, .. } => at.elapsed() < not_found_cached_for && state.was_not_found(&plan.repository),
         };
@@ -113,7 +113,7 @@ impl Flight {
     pub(super) fn join_in_flight(&self) -> Option<u64> {
         let mut state = self.lock();
         let going_on = matches!(state.phase, Phase::Receiving | Phase::Verified);
-        (going_on && state.has_bytes_from(0)).then(|| state.add_reader())
+        (going_on && state.has_first_byte()).then(|| state.add_reader())
     }
 
     pub(super) fn is_failed(&self) -> bool {

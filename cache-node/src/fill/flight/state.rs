@@ -163,8 +163,8 @@ impl State {
         self.stored.as_ref().map_or(0, |stored| stored.readable_bytes())
     }
 
-    pub(super) fn has_bytes_from(&self, at: u64) -> bool {
-        at >= self.window.start() || self.stored_bytes() >= self.window.start()
+    pub(super) fn has_first_byte(&self) -> bool {
+        self.stored_bytes() >= self.window.start()
     }
 
     /// Drops bytes from memory that no reader needs there. Returns whether the window has space for more.
