@@ -52,9 +52,9 @@ fn full_disks_with_an_object_store_are_upgraded_rolled_back_and_upgraded_again()
 
 /// The images of a test, after its last upgrade.
 struct Upgraded {
-    /// A pinned image and an only copy. They are the oldest images, but must stay.
+    /// The pinned images and an only copy, which must stay.
     kept: Vec<String>,
-    /// The images that were cached afterwards. Their registry still has them.
+    /// The images that have filled the cache. Their registry still has them.
     others: Vec<String>,
     /// The images that `kuik images` lists as complete.
     listed: Vec<String>,
@@ -68,19 +68,19 @@ fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce()
     let values = ["--values", &file.to_string_lossy(), "--set", settings];
     let kuik = Kuik::install_released(cluster, fixture.image(), (FOURTH_RELEASE, Installer::Helm3), &values)?;
     after_install()?;
-    let kept = cache_images_that_must_stay(fixture, &release)?;
-    let fill = (0..N_IMAGES).map(|number| warm(fixture, &release, &format!("old-{number}")));
-    let mut others = fill.collect::<Result<Vec<_>>>()?;
+    let mut kept = vec![pin(fixture, &release, "pinned")?, only_copy(fixture, &release)?];
+    let fill = (0..N_IMAGES).map(|number| pull(fixture, &format!("old-{number}")));
+    let others = fill.collect::<Result<Vec<_>>>()?;
     let released_fields = json_fields(&kept[0], |arguments| cluster.kuik_of(&release, arguments))?;
 
     let tally = traffic::during(fixture, "steady", || {
         kuik.upgrade(cluster, &values, READY)?;
-        others.push(warm(fixture, &release, "upgraded")?);
+        kept.push(pin(fixture, &release, "upgraded")?);
         kuik.rollback(cluster, READY)?;
-        others.push(warm(fixture, &release, "rolled-back")?);
+        kept.push(pin(fixture, &release, "rolled-back")?);
         kuik.upgrade(cluster, &values, READY)?;
         cluster.kubectl_kuik(&["finalize-upgrade"])?;
-        others.push(warm(fixture, &release, "finalized")?);
+        kept.push(pin(fixture, &release, "finalized")?);
         Ok(())
     })?;
     tally.check()?;
@@ -94,22 +94,37 @@ fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce()
     Ok(Upgraded { kept, others, listed })
 }
 
-fn cache_images_that_must_stay(fixture: &Fixture, release: &Release) -> Result<Vec<String>> {
-    let kuik = |arguments: &[&str]| fixture.cluster().kuik_of(release, arguments);
-    let (pinned, lost) = (warm(fixture, release, "pinned")?, warm(fixture, release, "lost")?);
-    kuik(&["pin", &pinned])?;
-    let explained: Value = serde_json::from_str(&kuik(&["explain", "--output=json", &lost])?)?;
-    delete_at_source(fixture, "lost", explained["digest"].as_str().context("a digest")?)?;
-    Ok(vec![pinned, lost])
+fn publish(fixture: &Fixture, name: &str) -> Result<String> {
+    let tag = format!("{name}:1");
+    fixture.infra().publish_sized(Source::Public, &tag, MEGABYTES)
 }
 
-/// Publishes a new image, and caches it with the plugin of the `release`.
-fn warm(fixture: &Fixture, release: &Release, name: &str) -> Result<String> {
-    let image = fixture
-        .infra()
-        .publish_sized(Source::Public, &format!("{name}:1"), MEGABYTES)?;
-    fixture.cluster().kuik_of(release, &["warm", &image])?;
+/// Caches a new image by a pull.
+fn pull(fixture: &Fixture, name: &str) -> Result<String> {
+    let images = [publish(fixture, name)?];
+    object_store::pull_all(fixture, &fixture.cluster().nodes()?[0], &images)?;
+    let [image] = images;
     wait_complete(fixture.cluster(), &image)?;
+    Ok(image)
+}
+
+/// Caches a new image with the plugin of the `release`. A pin makes room even among recently used images.
+fn pin(fixture: &Fixture, release: &Release, name: &str) -> Result<String> {
+    let image = publish(fixture, name)?;
+    for command in ["pin", "warm"] {
+        fixture.cluster().kuik_of(release, &[command, &image])?;
+    }
+    Ok(image)
+}
+
+/// Caches a new image, and deletes it at its registry.
+fn only_copy(fixture: &Fixture, release: &Release) -> Result<String> {
+    let image = pull(fixture, "lost")?;
+    let explained = fixture
+        .cluster()
+        .kuik_of(release, &["explain", "--output=json", &image])?;
+    let explained: Value = serde_json::from_str(&explained)?;
+    delete_at_source(fixture, "lost", explained["digest"].as_str().context("a digest")?)?;
     Ok(image)
 }
 
