@@ -17,6 +17,11 @@ registry:
     requests:
       cpu: 500m
       memory: 512Mi
+proxy:
+  resources:
+    requests:
+      # On a node without idle cores, the proxy gets CPU time in proportion to its request.
+      cpu: 100m
 controllers:
   webhook:
     # The pods in kube-system pull directly, and fall back to the cache if their registry is down.
