@@ -18,8 +18,18 @@ annotations:
   artifacthub.io/prerelease: "true"
   artifacthub.io/containsSecurityUpdates: "false"
   artifacthub.io/changes: |
+    - kind: added
+      description: A Recall stops kuik from supplying a malicious image
+    - kind: added
+      description: A startup taint holds pods back from a new node until they can pull through the cache
+    - kind: added
+      description: A pod that waits for an image gets an event with the progress
     - kind: changed
-      description: Messages that programs act on have a reason code, such as [NoSpace]
+      description: In a full cache, images in use no longer evict each other
+    - kind: changed
+      description: Background work stays within a registry's rate limit
+    - kind: fixed
+      description: Pods are rewritten only if other admission webhooks and policies accept them
   artifacthub.io/crds: |
     - kind: CachedImage
       version: v1alpha1
