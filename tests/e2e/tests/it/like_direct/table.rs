@@ -115,10 +115,13 @@ impl Address {
 
 impl Cell {
     /// Returns the differences between the outcomes that are not allowed.
-    fn differences(self, direct: &Outcome, through: &Outcome) -> Vec<&'static str> {
+    fn differences(self, n_nodes: usize, direct: &Outcome, through: &Outcome) -> Vec<&'static str> {
         // The cache fetches an image whose tag a client resolves, with its configuration and its layer, unless pulls are scarce.
         let is_fetched = self.work == Work::HeadAlone && self.state != State::Warm && self.profile != Profile::SpentHub;
         let (n_more_pulls, n_fetches) = if is_fetched { (1, 3) } else { (0, 0) };
+        // The request for a digest can reach another cache node before the record of the tag's manifest does.
+        let may_overtake = n_nodes > 1 && self.route == Route::SharedPort && self.state != State::Warm;
+        let n_more_pulls = n_more_pulls + usize::from(may_overtake);
         // The cache resolves a tag before it fetches the manifest, completes the image, and looks up its referrers.
         // Before an eviction, it checks each manifest and blob of the image.
         let n_checks = if self.state == State::Full { 7 } else { 0 };
@@ -257,7 +260,7 @@ impl Table {
                 counts: registry.counts_since(&image, &before),
             }
         });
-        let differences = cell.differences(&direct, &through);
+        let differences = cell.differences(self.cluster.nodes().len(), &direct, &through);
         (!differences.is_empty())
             .then(|| format!("{cell:?}: {differences:?}\n  directly: {direct:?}\n  through kuik: {through:?}"))
     }
