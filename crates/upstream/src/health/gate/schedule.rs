@@ -29,6 +29,8 @@ const RESPONSES_MAX: usize = 1024;
 /// causes than this client's load.
 const RESPONSES_MIN: usize = 10;
 const CONNECTIONS_MIN: usize = 4;
+/// The lowest limit of connections that is learned.
+const LIMIT_MIN: usize = 2;
 /// A longer `Retry-After` means a ban or a quota that lasts for hours. No rate can be learned for that from the
 /// responses of the last minute.
 const WINDOW_MAX: Duration = Duration::from_mins(2);
@@ -185,8 +187,11 @@ impl Schedule {
     fn learn(&mut self, is_rate_limit: bool, after: Option<Duration>, now: Instant) {
         let (known, mut pause) = (self.limit(now), None);
         let mut limit = known;
-        if self.n_all() >= CONNECTIONS_MIN && !(is_rate_limit && after.is_some()) {
-            limit.connections = Some((self.n_all() / 2).min(known.connections.unwrap_or(usize::MAX)));
+        // A known limit may be too high, and yet keep the connections below the number from which a first limit is learned.
+        let n_min = known.connections.map_or(CONNECTIONS_MIN, |_| LIMIT_MIN + 1);
+        if self.n_all() >= n_min && !(is_rate_limit && after.is_some()) {
+            let half = (self.n_all() / 2).max(LIMIT_MIN);
+            limit.connections = Some(half.min(known.connections.unwrap_or(usize::MAX)));
             pause = Some(CROWDED_PAUSE);
         }
         if is_rate_limit && self.responses.len() >= RESPONSES_MIN && after.is_none_or(|after| after <= WINDOW_MAX) {

@@ -169,6 +169,21 @@ async fn refused_connection_halves_the_connections_for_an_hour() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn refusals_lower_any_number_of_connections_to_two() {
+    for n_first in 4..=16 {
+        let gate = Gate::default();
+        let mut downloads = open(&gate, Work::Download, n_first);
+        for _ in 0..4 {
+            gate.note_response(StatusCode::SERVICE_UNAVAILABLE, None);
+            downloads.clear();
+            sleep(2 * SECOND).await;
+            downloads = open(&gate, Work::Download, n_first);
+        }
+        assert_eq!(downloads.len(), 2, "from {n_first}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn short_requests_run_eight_at_a_time() {
     let gate = Gate::default();
     let mut running = open(&gate, Work::Request, 100);
