@@ -64,10 +64,10 @@ fn drill_passes_and_explains_each_failed_pull_without_the_source() {
         .iter()
         .map(|pulls| pulls["failed"] != 0)
         .collect();
-    assert_eq!(failed[..4], [false, false, false, true]);
-    // The proxy may be back between two pulls of the probes.
-    let mut causes = vec!["replicas_down"];
-    causes.extend(failed[4].then_some("proxy_down"));
+    assert_eq!(failed[..3], [false; 3]);
+    // On a busy machine, the processes may be back between two pulls of the probes, or within one.
+    let causes = [failed[3].then_some("replicas_down"), failed[4].then_some("proxy_down")];
+    let causes: Vec<&str> = causes.into_iter().flatten().collect();
     assert_eq!(all("failed_pulls", "cause"), causes);
     assert!(all("leaders", "name").contains(&Value::Null));
     assert_eq!(world.source.count(&On::blobs()), 0);

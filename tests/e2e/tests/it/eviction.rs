@@ -335,7 +335,7 @@ fn only_copies_make_room_after_a_warning_and_only_as_many_as_an_image_in_use_nee
     world.say(&["pin", &name(&needed), &name(&pinned)]);
 
     wait_status(&world, "evicts unused only copies if an image in use needs their space");
-    wait_status(&world, "2 images (100.0 MiB) stay");
+    wait_status(&world, "2 images (100.0 MiB) do not expire");
     sleep(SEVERAL_REQUESTS * 4);
     assert!(listed(&world).contains("oldest"), "the warning comes well before");
     let is_complete = || Ok(world.cluster.is_complete(&name(&needed))?.then_some(()));
