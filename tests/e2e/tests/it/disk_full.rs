@@ -173,7 +173,7 @@ fn full_cluster_serves_cached_images_and_recovers_when_space_is_freed() {
 fn new_disk_is_ready_without_replicas_that_do_not_fit_if_two_other_nodes_have_them() {
     let mut source = SourceRegistry::start().unwrap();
     let cluster = Cluster::builder().copies(3).restart(true).upstream(HOST, &source.url());
-    let mut cluster = cluster.small_disk(1, 2 * VOLUME_BYTES).start().unwrap();
+    let mut cluster = cluster.with_copies().small_disk(1, 2 * VOLUME_BYTES).start().unwrap();
     let name = format!("{HOST}/library/big:1");
     image::digests(cluster.proxy_url(), &name).unwrap();
     cluster.wait_complete(&name).unwrap();

@@ -18,6 +18,8 @@ const SOON: Duration = Duration::from_secs(90);
 const SEVERAL_REQUESTS: Duration = Duration::from_secs(15);
 /// How long an image is in use after a pull, with short timers.
 const IN_USE_FOR: Duration = Duration::from_secs(10);
+/// The cache records a further pull of an image only after this time.
+const RECORDED_EVERY: Duration = Duration::from_secs(3);
 
 fn start(settings: &str) -> World {
     World::start(|cluster, _| small(cluster.nodes(1), settings))
@@ -235,6 +237,7 @@ fn earlier_versions_take_their_turn_and_can_be_removed() {
     let first = cached(&world, "model", &[45]);
     world.say(&["pin", &name(&first)]);
     let [_, third, fourth] = [(); 3].map(|()| {
+        sleep(RECORDED_EVERY);
         world.assert_pulls(&other);
         cached(&world, "model", &[45])
     });
