@@ -7,11 +7,8 @@ use anyhow::{Context, Result};
 
 use crate::access::checkout;
 use crate::cluster::Cluster;
-use crate::names::{NAMESPACE, PROXY_NAMESPACE, RELEASE};
+use crate::names::{CHART, NAMESPACE, PROXY_NAMESPACE, RELEASE};
 use crate::wait;
-
-/// Path of the chart in a checkout.
-pub(crate) const CHART: &str = "charts/kube-image-keeper";
 
 /// Timeout for the deletion of a namespace and its pods.
 const DELETE_DEADLINE: Duration = Duration::from_secs(60);

@@ -8,3 +8,6 @@ pub const NAMESPACE: &str = "kuik-system";
 
 /// The namespace of the proxies.
 pub const PROXY_NAMESPACE: &str = "kuik-system-proxy";
+
+/// Path of the chart in a checkout.
+pub(crate) const CHART: &str = "charts/kube-image-keeper";

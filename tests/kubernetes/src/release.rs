@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use tempfile::TempDir;
 
 use crate::access::checkout;
-use crate::installer::CHART;
+use crate::names::CHART;
 use crate::shell;
 
 /// Timeout for the programs, which are built on first use.
