@@ -40,13 +40,18 @@ fn full_volumes_are_upgraded_rolled_back_and_upgraded_again() {
 fn full_disks_with_an_object_store_are_upgraded_rolled_back_and_upgraded_again() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
-    let install_store = || Store::new(&fixture)?.install(&fixture);
+    let (cluster, store) = (fixture.cluster(), fixture.must(Store::new(&fixture)));
+    let install_store = || store.install(&fixture);
     let upgraded = fixture.must(upgrade_twice(&fixture, object_store::VALUES, install_store));
+    // The traffic ends by deleting all pods, including the store's. Its data stays on the node.
+    fixture.must(cluster.kubectl(&["delete", "pod", "store", "--ignore-not-found"]));
+    fixture.must(store.start(cluster));
+    fixture.must(object_store::wait_saved(cluster));
     fixture.must(pull_without_sources(
         &fixture,
         &[upgraded.kept, upgraded.others].concat(),
     ));
-    fixture.must(Store::remove(fixture.cluster()));
+    fixture.must(Store::remove(cluster));
     fixture.remove_kuik();
 }
 
