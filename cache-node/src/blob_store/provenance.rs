@@ -38,7 +38,8 @@ pub(crate) struct Provenance {
 
 struct Inner {
     origins: HashMap<Digest, Origin>,
-    file: File,
+    /// `None` if the file could not be opened.
+    file: Option<File>,
     /// Lines of the file whose blobs are gone.
     n_stale: usize,
 }
@@ -46,21 +47,25 @@ struct Inner {
 impl Provenance {
     /// Reads the file of earlier runs in `dir`, and drops blobs that are no longer stored.
     ///
-    /// # Errors
-    /// If the file cannot be read or rewritten. Damaged lines are skipped.
-    pub(crate) fn open(dir: &Path, is_stored: impl Fn(&Digest) -> bool) -> io::Result<Self> {
+    /// Damaged lines are skipped. An error of the file is only logged, because a node must also start on a full disk.
+    pub(crate) fn open(dir: &Path, is_stored: impl Fn(&Digest) -> bool) -> Self {
         let path = dir.join("provenance");
-        let mut origins = read(&path)?;
+        let mut origins = read(&path)
+            .inspect_err(|error| tracing::warn!(%error, "blob origins not read"))
+            .unwrap_or_default();
         origins.retain(|digest, _| is_stored(digest));
-        let file = rewrite(&path, &lines(&origins))?;
-        Ok(Self {
+        let file = rewrite(&path, &lines(&origins))
+            .or_else(|_| append(&path))
+            .inspect_err(|error| tracing::warn!(%error, "blob origins are not saved"))
+            .ok();
+        Self {
             path,
             inner: Mutex::new(Inner {
                 origins,
                 file,
                 n_stale: 0,
             }),
-        })
+        }
     }
 
     /// Records that a blob from `source` was stored just now.
@@ -76,7 +81,9 @@ impl Provenance {
         if inner.origins.len() >= ENTRIES_MAX {
             return;
         }
-        if let Err(error) = inner.file.write_all(line(digest, &origin).as_bytes()) {
+        if let Some(file) = &mut inner.file
+            && let Err(error) = file.write_all(line(digest, &origin).as_bytes())
+        {
             tracing::debug!(%error, "blob origin not recorded");
         }
         inner.origins.insert(digest.clone(), origin);
@@ -97,7 +104,7 @@ impl Provenance {
         let path = self.path.clone();
         let rewritten = tokio::task::spawn_blocking(move || rewrite(&path, &text)).await;
         match rewritten.map_err(io::Error::other).flatten() {
-            Ok(file) => self.lock().file = file,
+            Ok(file) => self.lock().file = Some(file),
             Err(error) => tracing::debug!(%error, "blob origins not compacted"),
         }
     }
@@ -160,9 +167,14 @@ fn read(path: &Path) -> io::Result<HashMap<Digest, Origin>> {
 
 fn rewrite(path: &Path, text: &str) -> io::Result<File> {
     let fresh = path.with_extension("new");
-    std::fs::write(&fresh, text)?;
+    // Part of a copy would take the last free space.
+    std::fs::write(&fresh, text).inspect_err(|_| drop(std::fs::remove_file(&fresh)))?;
     std::fs::rename(&fresh, path)?;
-    OpenOptions::new().append(true).open(path)
+    append(path)
+}
+
+fn append(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).open(path)
 }
 
 #[cfg(test)]
@@ -173,14 +185,31 @@ mod tests {
     fn origins_survive_a_restart_while_their_blob_is_stored() {
         let dir = tempfile::tempdir().unwrap();
         let (stored, deleted) = (Digest::sha256(b"stored"), Digest::sha256(b"deleted"));
-        let first = Provenance::open(dir.path(), |_| true).unwrap();
+        let first = Provenance::open(dir.path(), |_| true);
         let repository = "a.example/b".parse().unwrap();
         first.note(&stored, "upstream", &repository);
         first.note(&deleted, "node-2", &repository);
         drop(first);
-        let second = Provenance::open(dir.path(), |digest| *digest == stored).unwrap();
+        let second = Provenance::open(dir.path(), |digest| *digest == stored);
         assert_eq!(second.of(&stored).unwrap().source, "upstream");
         assert_eq!(second.of(&deleted), None);
+    }
+
+    #[test]
+    fn origins_are_read_and_appended_if_the_disk_has_no_space_for_a_compaction() {
+        let dir = tempfile::tempdir().unwrap();
+        let (earlier, later) = (Digest::sha256(b"earlier"), Digest::sha256(b"later"));
+        let repository = "a.example/b".parse().unwrap();
+        Provenance::open(dir.path(), |_| true).note(&earlier, "upstream", &repository);
+        let copy = dir.path().join("provenance.new");
+        std::os::unix::fs::symlink("/dev/full", &copy).unwrap();
+
+        let on_full_disk = Provenance::open(dir.path(), |_| true);
+        on_full_disk.note(&later, "node-2", &repository);
+
+        assert_eq!(on_full_disk.of(&earlier).unwrap().source, "upstream");
+        assert!(!copy.is_symlink());
+        assert_eq!(read(&on_full_disk.path).unwrap().len(), 2);
     }
 
     #[test]
@@ -189,7 +218,7 @@ mod tests {
         let digest = Digest::sha256(b"x");
         let text = format!("garbage\n{digest} 12 upstream a.example/b\n{digest}\n\u{0}\n{digest} x y z");
         std::fs::write(dir.path().join("provenance"), text).unwrap();
-        let read = Provenance::open(dir.path(), |_| true).unwrap();
+        let read = Provenance::open(dir.path(), |_| true);
         assert_eq!(
             read.of(&digest),
             Some(Origin {
@@ -203,7 +232,7 @@ mod tests {
     #[tokio::test]
     async fn deleted_blobs_take_neither_memory_nor_space_for_ever() {
         let dir = tempfile::tempdir().unwrap();
-        let provenance = Provenance::open(dir.path(), |_| true).unwrap();
+        let provenance = Provenance::open(dir.path(), |_| true);
         let (repository, stored) = ("a.example/b".parse().unwrap(), Digest::sha256(b"stored"));
         provenance.note(&stored, "upstream", &repository);
         for number in 0..3 * STALE_LINES_MIN + 1 {

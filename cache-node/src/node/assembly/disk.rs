@@ -111,9 +111,5 @@ async fn open_provenance(dir: &Path, store: &dyn BlobStore) -> Result<Arc<Proven
             break;
         }
     }
-    let opened = Provenance::open(dir, |digest| stored.contains(digest));
-    opened.map(Arc::new).map_err(|source| StartError::File {
-        what: "provenance",
-        source,
-    })
+    Ok(Arc::new(Provenance::open(dir, |digest| stored.contains(digest))))
 }
