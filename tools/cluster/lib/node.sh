@@ -101,8 +101,8 @@ node_ctr() {
 }
 
 # keep_pulling NODE URL: fetches an image as a container runtime does, once per second, over a new connection each time, until
-# standard input ends. URL is http://localhost:7439/v2/HOST/NAME/manifests/TAG. Prints a line for each fetch: milliseconds, and
-# `ok` or the error. The bytes must be the same as in the first fetch.
+# standard input ends. URL is http://localhost:7439/v2/HOST/NAME/manifests/TAG. Prints a line for each fetch: milliseconds,
+# `ok` or the error, and a description for finding the fetch in logs. The bytes must be the same as in the first fetch.
 keep_pulling() {
   local node=$1 url=$2 digest first due wait status
   local urls=("$url")
@@ -128,20 +128,23 @@ keep_pulling() {
 }
 
 say_fetched() {
-  local first=$1 began said
+  local first=$1 began said took
   shift
   began=${EPOCHREALTIME//[!0-9]/}
   said=$(fetch_all "$@") || said="failed: $said"
-  case $said in failed:*) ;; "$first") said=ok ;; *) said="failed: other bytes" ;; esac
-  printf '%s\t%s\n' $(((${EPOCHREALTIME//[!0-9]/} - began) / 1000)) "${said//$'\n'/ }"
+  said=${said//$'\n'/ }
+  took=${said%;*}
+  case $said in failed:*) ;; *"${first##*;}") said=ok ;; *) said="failed: other bytes" ;; esac
+  TZ=UTC printf '%s\t%s\t%s at %(%T)T, seconds of each request: %s\n' $(((${EPOCHREALTIME//[!0-9]/} - began) / 1000)) \
+    "$said" "$1" $((began / 1000000)) "$took"
 }
 
-# fetch_all NODE URL...: prints the checksum of all responses together
+# fetch_all NODE URL...: prints the seconds of each request and a semicolon, and then the checksum of all responses together
 fetch_all() {
   local node=$1
   shift
   enter "$node" bash -c 'set -o pipefail; curl --silent --show-error --fail --max-time 60 "$@" | sha256sum' \
-    curl --header "$accept_manifest" "$@" 2>&1
+    curl --write-out '%{stderr}%{time_total};' --header "$accept_manifest" "$@" 2>&1
 }
 
 n_fetches_max=30

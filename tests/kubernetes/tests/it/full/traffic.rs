@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use kubernetes_e2e::pods::name_of;
 use kubernetes_e2e::{Cluster, Fixture, Pod, Recording, Source, wait};
 use serde_json::Value;
@@ -33,6 +33,9 @@ const PODS_PERCENT_MIN: usize = 3;
 /// The longest time that a pull of a cached image may take during a planned change.
 const CACHED_PULL_MAX: Duration = Duration::from_secs(10);
 
+/// A slower pull is printed, so that it can be found in the logs.
+const SLOW: Duration = Duration::from_secs(3);
+
 /// Timeout for the last pods to finish. A kubelet that cannot keep up is late, which is no failed pull.
 const FINISHED: Duration = Duration::from_secs(120);
 
@@ -49,6 +52,8 @@ pub(crate) struct Tally {
     n_expected: usize,
     n_pulls: usize,
     slowest: Duration,
+    /// The node, the time and the requests of each pull that took more than [`SLOW`].
+    slow: Vec<String>,
     n_pods: usize,
     n_rewritten: usize,
     failures: Vec<String>,
@@ -96,11 +101,17 @@ impl Tally {
 
     fn add_pulls(&mut self, lines: &str) -> Result<()> {
         for line in lines.lines() {
-            let (took, result) = line.split_once('\t').with_context(|| format!("a pull: {line}"))?;
+            let [took, result, description] = line.splitn(3, '\t').collect::<Vec<_>>()[..] else {
+                bail!("a pull: {line}");
+            };
+            let took = Duration::from_millis(took.parse()?);
             self.n_pulls += 1;
-            self.slowest = self.slowest.max(Duration::from_millis(took.parse()?));
+            self.slowest = self.slowest.max(took);
+            if took > SLOW {
+                self.slow.push(format!("{took:?} on {description}"));
+            }
             if result != "ok" {
-                self.failures.push(result.to_owned());
+                self.failures.push(format!("{result} on {description}"));
             }
         }
         Ok(())
@@ -118,7 +129,8 @@ impl fmt::Display for Tally {
             self.n_pods,
             self.n_rewritten,
             self.failures.len()
-        )
+        )?;
+        self.slow.iter().try_for_each(|pull| write!(f, "\n  {pull}"))
     }
 }
 
@@ -307,7 +319,7 @@ fn tally_fails_on_a_failed_pull_and_on_too_few_pulls() {
     assert!(good(7).check().is_ok());
     assert!(good(6).check().is_err());
     let mut failed = good(7);
-    failed.add_pulls("12\tok\n30\tfailed: refused\n").unwrap();
+    failed.add_pulls("12\tok\tn1\n30\tfailed: refused\tn2\n").unwrap();
     assert_eq!((failed.n_pulls, failed.slowest), (9, Duration::from_millis(30)));
     assert!(failed.check().unwrap_err().to_string().contains("failed: refused"));
 }
