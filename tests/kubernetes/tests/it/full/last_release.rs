@@ -71,6 +71,7 @@ fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce()
     // Many users begin their values file as a copy of the chart's.
     let file = release.chart().join("values.yaml");
     let values = ["--values", &file.to_string_lossy(), "--set", settings];
+    let values = [&values[..], &traffic::BUSY_NODES].concat();
     let kuik = Kuik::install_released(cluster, fixture.image(), (FOURTH_RELEASE, Installer::Helm3), &values)?;
     after_install()?;
     let mut kept = vec![pin(fixture, &release, "pinned")?, only_copy(fixture, &release)?];

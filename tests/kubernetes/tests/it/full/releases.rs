@@ -57,15 +57,16 @@ fn upgrade_with_the_source_down(commit: &str) {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let cluster = fixture.cluster();
+    let values = [&VOLUMES[..], &traffic::BUSY_NODES].concat();
     let kuik = fixture.must(Kuik::install_released(
         cluster,
         fixture.image(),
         (commit, Installer::Helm3),
-        &VOLUMES,
+        &values,
     ));
     let tally = fixture.must(traffic::during(&fixture, &format!("from-{commit}"), || {
         fixture.infra().stop_sources()?;
-        kuik.upgrade(cluster, &VOLUMES, READY)
+        kuik.upgrade(cluster, &values, READY)
     }));
     fixture.must(tally.check());
     fixture.must(tally.check_speed());

@@ -33,6 +33,10 @@ const PODS_PERCENT_MIN: usize = 3;
 /// The longest time that a pull of a cached image may take during a planned change.
 const CACHED_PULL_MAX: Duration = Duration::from_secs(10);
 
+/// The manual's setting for nodes whose cores are all busy, as they are here. With the default request, a proxy gets a
+/// twentieth of the CPU time of the cache node beside it, and cannot keep [`CACHED_PULL_MAX`].
+pub(crate) const BUSY_NODES: [&str; 2] = ["--set", "proxy.resources.requests.cpu=100m"];
+
 /// A slower pull is printed, so that it can be found in the logs.
 const SLOW: Duration = Duration::from_secs(3);
 
