@@ -236,8 +236,9 @@ fn access() -> Access {
 
 /// Returns the id of the process that lasts for the whole test run.
 fn runner() -> u32 {
-    match std::env::var_os("NEXTEST") {
-        Some(_) => std::os::unix::process::parent_id(),
-        None => std::process::id(),
+    if std::env::var_os("NEXTEST").is_none() {
+        return std::process::id();
     }
+    let runner = std::env::var("KUIK_TEST_RUNNER").ok().and_then(|id| id.parse().ok());
+    runner.expect("tools/run-test sets KUIK_TEST_RUNNER")
 }
