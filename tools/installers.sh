@@ -4,6 +4,14 @@
 say() { printf '==> %s\n' "$*" >&2; }
 die() { printf 'setup: %s\n' "$*" >&2; exit 1; }
 
+# Waits until no other script installs anything. The lock lasts until the script ends or calls unlock_setup.
+lock_setup() {
+  mkdir -p "$KUIK_CACHE"
+  exec 9>"$KUIK_CACHE/setup.lock"
+  flock -n 9 || { say "another setup is running; waiting for it"; flock 9; }
+}
+unlock_setup() { flock --unlock 9; }
+
 # install_packages PROGRAM:PACKAGE...
 install_packages() {
   local missing=() need
