@@ -69,7 +69,7 @@ fn second_cluster_and_wrong_prefix_change_nothing() {
     let upstream = format!("{HOST}={}", world.source.url());
     let mut up = kuik(&["up", "--nodes", "1", "--listen", &listen, "--upstream", &upstream]);
     let mut second = Process::start(up.arg("--config").arg(config), &directory.path().join("log")).unwrap();
-    let status = || String::from_utf8(kuik(&["status"]).output().unwrap().stdout).unwrap();
+    let status = || String::from_utf8(kuik(&["status", "--output=wide"]).output().unwrap().stdout).unwrap();
     let belongs = format!("belongs to cluster {}", world.cluster.id());
     until("the second cluster to notice the first", || status().contains(&belongs));
     image::digests(&format!("http://{listen}"), &name(&image)).unwrap();
