@@ -29,8 +29,8 @@ fn cold_image_starts_from_a_mirror_while_its_source_answers_429() {
         "upstream.credentialsSecret=mirror-login",
     ]);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
-    fixture.must(infra.publish_sized(Source::Private, "hub/mirrored:1", 10));
-    let image = fixture.must(infra.publish(Source::Public, "mirrored:1"));
+    fixture.must(infra.publish_sized(Source::Private, "hub/rate-limited:1", 10));
+    let image = fixture.must(infra.publish(Source::Public, "rate-limited:1"));
     let nodes = fixture.must(cluster.nodes());
     fixture.must(infra.throttle_source());
     let direct = infra.pull(&nodes[0], &image).unwrap_err();

@@ -35,9 +35,10 @@ impl fmt::Display for Join {
     }
 }
 
-fn install(mode: &str, values: &str) -> (Fixture, [String; 2]) {
+/// `story` makes the names of the images unique: nodes and CachedImages still know those of earlier tests.
+fn install(story: &str, mode: &str, values: &str) -> (Fixture, [String; 2]) {
     let fixture = Fixture::own_with_values(&["--set", &format!("mode={mode},{PREPEND},{values}")]);
-    let images = ["first", "second"].map(|name| cached_image(&fixture, &format!("{name}-{mode}")));
+    let images = ["first", "second"].map(|name| cached_image(&fixture, &format!("{name}-{story}-{mode}")));
     (fixture, images)
 }
 
@@ -108,7 +109,7 @@ fn removal(fixture: &Fixture) -> Result<String> {
 }
 
 fn race(mode: &str) {
-    let (fixture, images) = install(mode, "startupTaint.enabled=true");
+    let (fixture, images) = install("race", mode, "startupTaint.enabled=true");
     let (infra, taint) = (fixture.infra(), format!("{KEY}:NoSchedule"));
     for (own_image, megabits) in [("quickly", None), ("slowly", Some(SLOW_MEGABITS))] {
         for (with, taint) in [("without", ""), ("with", &taint)] {
@@ -136,7 +137,7 @@ fn mirrored_pods_race_with_the_proxy_of_a_new_node() {
 }
 
 fn join_during_an_outage(mode: &str) {
-    let (fixture, images) = install(mode, "startupTaint.enabled=true");
+    let (fixture, images) = install("outage", mode, "startupTaint.enabled=true");
     fixture.must(fixture.infra().stop_sources());
     for round in 0..N_JOINS {
         let join = fixture.must(join(&fixture, &images, &format!("{KEY}:NoSchedule")));
@@ -167,7 +168,7 @@ fn tainted_node_mirrors_its_first_pods_while_the_source_is_down() {
 fn taint_waits_for_a_prefetch_and_goes_at_its_deadline_and_at_an_uninstall() {
     let values =
         "prefetch.enabled=true,startupTaint.enabled=true,startupTaint.timeout=45s,startupTaint.prefetches={models}";
-    let (mut fixture, images) = install("rewrite", values);
+    let (mut fixture, images) = install("taint", "rewrite", values);
     let taint = format!("{KEY}=true:NoSchedule,other=kept:PreferNoSchedule");
     fixture.must(waits_for_a_prefetch(&fixture, &images[..1], &taint));
     fixture.must(goes_at_its_deadline(&fixture, &images[..1], &taint));
