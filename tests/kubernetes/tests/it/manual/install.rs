@@ -10,7 +10,8 @@ use super::{REGISTRY, new_cluster, remove_all, terminal};
 #[test]
 #[ignore = "needs the test cluster"]
 fn mistakes_are_named_before_anything_is_built() {
-    let fixture = Fixture::bare_own();
+    // `make install` would take over the CRDs that an earlier test has left, and later installs would be refused.
+    let fixture = new_cluster();
     let terminal = fixture.must(Terminal::open(fixture.cluster()));
     let to_registry = format!("make install REGISTRY={}", REGISTRY.1);
     for (command, expected) in [
