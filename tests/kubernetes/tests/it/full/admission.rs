@@ -224,7 +224,10 @@ fn wait_pods(cluster: &Cluster, rows: &[&Row], app: &str, is_done: impl Fn(&Valu
 fn remove_table(cluster: &Cluster) -> Result<()> {
     let kinds =
         "mutatingwebhookconfigurations,validatingadmissionpolicybindings,validatingadmissionpolicies,namespaces";
-    cluster.kubectl(&["delete", kinds, "--selector=table=rules"]).map(drop)
+    cluster.kubectl(&["delete", kinds, "--selector=table=rules"])?;
+    cluster
+        .kubectl(&["delete", "cachedimages,repositories", "--all"])
+        .map(drop)
 }
 
 #[test]

@@ -111,14 +111,14 @@ fn event_of_a_waiting_pod_names_the_slow_registry_and_then_the_slow_cache() {
     let uncached = fixture.must(infra.publish_sized(Source::Public, "large:2", MEGABYTES));
     let pod = Pod::new("slow-cache-first-pull", &uncached).on(&node);
     fixture.must(follow_pull(&fixture, &pod, ("switch", &link), "cache"));
-    fixture.must(cluster.kubectl(&["delete", "pods,secrets", "--all"]));
+    fixture.must(cluster.kubectl(&["delete", "pods,secrets,cachedimages,repositories", "--all"]));
     fixture.must(infra.remove_node());
 }
 
 #[test]
 #[ignore = "long: 60 s, needs the test cluster"]
 fn pod_learns_that_a_freeze_or_an_outage_gave_it_an_older_image() {
-    let fixture = Fixture::own_with_kuik();
+    let mut fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let [frozen, stale] = ["held", "unconfirmed"].map(|name| cached_image(&fixture, name));
     let message = |name: &str, image: &str, reason: &str| {
@@ -135,4 +135,6 @@ fn pod_learns_that_a_freeze_or_an_outage_gave_it_an_older_image() {
     assert!(message("got-stale", &stale, "ImageStale").contains("has not confirmed since"));
     fixture.must(cluster.kubectl_kuik(&["unfreeze", &frozen]));
     fixture.must(cluster.kubectl(&["delete", "pods", "--all"]));
+    // This cache takes the registry for down, so the next test's pods would not be rewritten.
+    fixture.remove_kuik();
 }

@@ -40,8 +40,9 @@ fn recalled_image_starts_no_pod_until_the_recall_is_lifted() {
     fixture.must(
         fixture
             .cluster()
-            .kubectl(&["delete", "pods,recalls,cachedimages", "--all"]),
+            .kubectl(&["delete", "pods,recalls,cachedimages,repositories", "--all"]),
     );
+    fixture.must(fixture.cluster().kubectl(&["delete", "namespace", "stranger"]));
     fixture.remove_kuik();
 }
 
@@ -58,7 +59,7 @@ fn recalled_image_is_not_mirrored_prefetched_or_rescued() {
 fn recall_in_mirror_mode(fixture: &Fixture) -> Result<()> {
     let (cluster, nodes) = (fixture.cluster(), fixture.cluster().nodes()?);
     preflight(cluster)?;
-    let image = fixture.infra().publish(Source::Public, "mirrored:1")?;
+    let image = fixture.infra().publish(Source::Public, "infected:1")?;
     let digest = digest_run(cluster, &Pod::new("victim", &image).on(&nodes[0]))?;
     cluster.wait_cached(&image, CACHED)?;
     let printed = cluster.kubectl_kuik(&["recall", &image, "--reason", REASON, "--yes"])?;
@@ -73,7 +74,7 @@ fn recall_in_mirror_mode(fixture: &Fixture) -> Result<()> {
     };
     wait::until(RUNNING, "the reason in the Prefetch", explains)?;
 
-    delete_at_source(fixture, "mirrored", &digest)?;
+    delete_at_source(fixture, "infected", &digest)?;
     let directory = tempfile::tempdir()?;
     let archive = directory.path().join("rescued.tar").display().to_string();
     failure(cluster, &["rescue", &image, "-o", &archive, "--yes"], REASON)?;
@@ -291,6 +292,8 @@ fn assert_recall_grants_nothing(fixture: &Fixture, private: &str) -> Result<()> 
     let (cluster, node) = (fixture.cluster(), &fixture.cluster().nodes()?[2]);
     let digest = format!("sha256:{}", "1".repeat(64));
     cluster.kubectl_kuik(&["recall", &digest, "--reason", REASON, "--yes"])?;
+    // Those of earlier tests would end the wait below.
+    cluster.kubectl(&["delete", "events", "--field-selector=reason=CredentialsRefused"])?;
     cluster.make_namespace("stranger")?;
     cluster.apply(&pull_secret_of("wrong", "stranger", "wrong"))?;
     let pod = Pod::new("stranger", &format!("{private}@{digest}")).namespace("stranger");
