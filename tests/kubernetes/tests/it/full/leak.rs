@@ -91,6 +91,10 @@ fn logs(cluster: &Cluster) -> Result<Vec<(String, String)>> {
 fn metrics(fixture: &Fixture) -> Result<Vec<(String, String)>> {
     let mut metrics = Vec::new();
     for pod in kuiks_pods(fixture.cluster())? {
+        // The pod of `helm test` outlives its release.
+        if pod["status"]["phase"] == "Succeeded" {
+            continue;
+        }
         let is_proxy = pod["metadata"]["namespace"] == PROXY_NAMESPACE;
         let port = if is_proxy { PROXY_ADMIN_PORT } else { ADMIN_PORT };
         let address = pod["status"]["podIP"].as_str().context("a pod has an address")?;

@@ -242,6 +242,10 @@ fn compare_around_an_outage_of_the_bucket(fixture: &Fixture) -> Result<()> {
     let images = images.collect::<Result<Vec<String>>>()?;
     let (in_bucket, on_disk) = (&images[0], &images[12]);
     for image in [in_bucket, on_disk] {
+        // Other tests leave images of this name, from which a pod would start without a pull.
+        for node in &nodes[1..] {
+            infra.remove_image(node, image)?;
+        }
         let spec = serde_json::json!({"sourceImage": image});
         let name = image.replace(['/', ':'], "-");
         cluster.apply(&serde_json::json!({

@@ -114,6 +114,8 @@ fn tag_that_is_deleted_at_its_source_is_reported_after_a_pull_or_a_check() {
 
 fn deleted_tags(fixture: &Fixture) -> Result<()> {
     let cluster = fixture.cluster();
+    // Those of earlier tests would be counted below.
+    cluster.kubectl(&["delete", "events", "--field-selector=reason=GoneAtSource"])?;
     let doomed = |name: &str| {
         let image = fixture.infra().publish(Source::Public, &format!("{name}:1"))?;
         let digest = digest_run(cluster, &Pod::new(name, &image))?;
