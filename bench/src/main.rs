@@ -76,7 +76,7 @@ enum Command {
     Share,
     /// Benchmark the controller in a large cluster
     Controller(controller::Size),
-    /// Benchmark cached pulls while 10,000 images expire
+    /// Benchmark cached pulls while many images expire
     Expiry(expiry::Plan),
     /// Benchmark first pulls from a far registry against direct pulls, distribution and zot
     Far(far::Plan),

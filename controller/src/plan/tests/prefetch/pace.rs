@@ -53,7 +53,7 @@ fn newest_prefetch_beyond_the_limit_waits_for_a_deletion() {
     assert_eq!(world.summary("newest"), "Ready 1/1 Prefetched");
 }
 
-/// The time is simulated. `docs/design/prefetch.md` explains the model.
+/// The time is simulated. `docs/reference/benchmarks.md` explains the model.
 #[test]
 #[ignore = "long: 15 s"]
 fn five_thousand_nodes_with_peers_get_500_megabytes_in_a_quarter_of_an_hour() {
