@@ -48,6 +48,7 @@ fn cache_is_not_redundant_while_a_drain_has_left_two_cache_nodes_on_one_machine(
 
     let command = text
         .lines()
+        .filter(|line| line.contains("move one there"))
         .find_map(|line| line.split_once(": kubectl "))
         .expect("a command");
     fixture.must(cluster.kubectl(&command.1.split(' ').collect::<Vec<_>>()));
