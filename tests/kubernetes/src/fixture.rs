@@ -13,7 +13,7 @@ use crate::cluster::Cluster;
 use crate::handover::Handover;
 use crate::infrastructure::{Infrastructure, Source};
 use crate::installer::{Installer, wait_until_cache_nodes_stop};
-use crate::kuik::{Kuik, delete_volumes};
+use crate::kuik::{Kuik, delete_cached_images, delete_volumes};
 use crate::report;
 
 /// The number of nodes that a test expects of the cluster.
@@ -123,7 +123,7 @@ impl Fixture {
         self
     }
 
-    /// Uninstalls kuik, if it is installed, and deletes its volumes.
+    /// Uninstalls kuik, if it is installed, and deletes its volumes and CachedImages.
     ///
     /// # Panics
     /// If that fails.
@@ -133,6 +133,7 @@ impl Fixture {
         // A pod that is still stopping would delay its successor in the next installation.
         self.must(wait_until_cache_nodes_stop(self.cluster()));
         self.must(delete_volumes(self.cluster()));
+        self.must(delete_cached_images(self.cluster()));
     }
 
     /// Returns the cluster.

@@ -128,6 +128,19 @@ pub(crate) fn delete_volumes(cluster: &Cluster) -> Result<()> {
     }
 }
 
+/// Deletes all CachedImages and Repositories, whose images the next installation would fetch again.
+///
+/// # Errors
+/// If an object is not deleted in time.
+pub(crate) fn delete_cached_images(cluster: &Cluster) -> Result<()> {
+    for kind in ["cachedimages.kuik.enix.io", "repositories.kuik.enix.io"] {
+        if !cluster.kubectl(&["get", "crd", kind, "--ignore-not-found"])?.is_empty() {
+            cluster.kubectl(&["delete", kind, "--all", "--timeout=60s"])?;
+        }
+    }
+    Ok(())
+}
+
 /// Waits until all pods of kuik's workloads are up to date and ready.
 ///
 /// # Errors

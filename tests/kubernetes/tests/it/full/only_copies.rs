@@ -25,11 +25,7 @@ fn only_copy_outlives_its_expiry_and_makes_room_for_a_pod_after_a_warning() {
         "--set=registry.env[0].name=KUIK_SHORT_TIMERS,registry.env[0].value=short",
     ]);
     fixture.must(expire_and_evict(&fixture));
-    fixture.must(
-        fixture
-            .cluster()
-            .kubectl(&["delete", "pods,cachedimages,events", "--all"]),
-    );
+    fixture.must(fixture.cluster().kubectl(&["delete", "pods,events", "--all"]));
     fixture.remove_kuik();
 }
 
@@ -41,7 +37,6 @@ fn warm_fails_early_for_an_image_that_is_larger_than_the_cache() {
     let warmed = fixture.cluster().kubectl_kuik(&["warm", "--timeout=50s", &model]);
     let said = format!("{:#}", warmed.unwrap_err());
     assert!(said.contains("the whole cache only"), "{said}");
-    fixture.must(fixture.cluster().kubectl(&["delete", "cachedimages", "--all"]));
     fixture.remove_kuik();
 }
 

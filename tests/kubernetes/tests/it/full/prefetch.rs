@@ -38,12 +38,6 @@ fn with_prefetching_and(values: &[&str], story: impl FnOnce(&Fixture) -> Result<
             .kubectl(&["delete", "prefetches,daemonsets,deployments,pods,secrets", "--all"]),
     );
     fixture.remove_kuik();
-    // The next installation would fetch these images, which have up to 5 GB.
-    fixture.must(
-        fixture
-            .cluster()
-            .kubectl(&["delete", "cachedimages,repositories", "--all"]),
-    );
 }
 
 fn apply(fixture: &Fixture, name: &str, mut spec: Value) -> Result<()> {

@@ -37,11 +37,7 @@ struct Malware {
 fn recalled_image_starts_no_pod_until_the_recall_is_lifted() {
     let mut fixture = Fixture::own_with_values(&[&VOLUMES[..], &[SHARED_PORT]].concat());
     fixture.must(recall_and_lift(&fixture));
-    fixture.must(
-        fixture
-            .cluster()
-            .kubectl(&["delete", "pods,recalls,cachedimages,repositories", "--all"]),
-    );
+    fixture.must(fixture.cluster().kubectl(&["delete", "pods,recalls", "--all"]));
     fixture.must(fixture.cluster().kubectl(&["delete", "namespace", "stranger"]));
     fixture.remove_kuik();
 }
