@@ -14,9 +14,6 @@ fn image_is_rescued_from_a_node_and_its_only_copy_outlives_an_uninstall() {
     let [rescued, saved] = ["rescued.tar", "saved.tar"].map(|name| directory.path().join(name).display().to_string());
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
-    // `rescue --all` and `check` would also cover the CachedImages of earlier tests.
-    let own = "--selector=app.kubernetes.io/part-of=kube-image-keeper";
-    fixture.must(fixture.cluster().kubectl(&["delete", "crds", own]));
     let (image, digest) = fixture.must(run_and_lose_image(&fixture));
     drop(fixture);
 
