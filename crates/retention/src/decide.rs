@@ -11,7 +11,7 @@ use crate::memory::Memory;
 use crate::rules::Rules;
 use crate::scan::Inventory;
 
-/// At most this many expired images are checked in a second, so that 10,000 take about five minutes.
+/// At most this many expired images are checked at a time. The registries' gates usually allow fewer.
 const EXPIRY_BATCH: usize = 32;
 /// After this time, an eviction stops waiting for all answers and deletes the images that are confirmed so far. A slow
 /// registry then delays only the remaining images.

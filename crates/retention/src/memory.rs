@@ -67,11 +67,11 @@ impl Memory {
     }
 
     /// Whether only copies may be evicted. The warning must have lasted for its full period. Every unanswered check
-    /// must also have been failing for that long: after a shorter failure, the registry may soon confirm an image that
-    /// can be evicted instead.
+    /// must have been failing for longer than an outage lasts: a registry that comes back may confirm an image that can
+    /// be evicted instead.
     pub(crate) fn may_evict_only_copies(&self, rules: &Rules, now_s: u64) -> bool {
-        let is_old = |at_s: u64| at_s + rules.warning_s() <= now_s;
+        let has_warned = self.warned_at_s.is_some_and(|at_s| at_s + rules.warning_s() <= now_s);
         let mut unanswered = self.deletions.unanswered(now_s);
-        self.warned_at_s.is_some_and(is_old) && unanswered.all(|(_, since_s)| is_old(since_s))
+        has_warned && unanswered.all(|(_, since_s)| since_s + rules.outage_s() <= now_s)
     }
 }

@@ -57,6 +57,11 @@ impl Rules {
         self.scaled(600)
     }
 
+    /// Returns how long a registry that does not answer is expected to come back.
+    pub(crate) fn outage_s(&self) -> u64 {
+        self.scaled(24 * 3600)
+    }
+
     pub(crate) fn scaled(&self, seconds: u64) -> u64 {
         seconds / self.divisor
     }

@@ -276,6 +276,20 @@ fn only_copy_goes_after_ten_minutes_of_warning_and_not_while_its_registry_is_sil
 }
 
 #[test]
+fn only_copy_outlasts_a_day_of_outage_at_the_registry_of_other_images() {
+    let mut cache = Cache::of(&[(OnlyCopy, 400), (Unused, 400)]).with(Pinned, 0, 300);
+    let answer = |question: &Question| match question.topic {
+        Topic::Admission => Answer::Yes,
+        _ if question.image == name(0) => Answer::No,
+        _ => Answer::Unknown,
+    };
+    for hours in [0, 1, 23] {
+        assert_eq!(cache.evicted_at(NOW_S + hours * 3600, answer), [0; 0], "{hours}");
+    }
+    assert_eq!(cache.evicted_at(NOW_S + 24 * 3600, answer), [0]);
+}
+
+#[test]
 fn only_copy_goes_for_images_that_are_pulled_in_turn_but_not_after_a_single_pull() {
     let mut cache = Cache::of(&[(OnlyCopy, 600), (Recent, 200)]).with(Recent, 0, 200);
     assert_eq!(cache.evicted_at(NOW_S, |_| Answer::Yes), [0; 0]);
