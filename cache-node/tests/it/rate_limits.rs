@@ -19,7 +19,7 @@ fn hello() -> Image {
 }
 
 /// Returns the headers of Docker Hub when only one request is left.
-fn one_request_left() -> Fault {
+pub(crate) fn one_request_left() -> Fault {
     let headers = [("ratelimit-limit", "100;w=21600"), ("ratelimit-remaining", "1;w=21600")];
     Fault::SetHeaders(headers.map(|(name, value)| (name, value.to_owned())).to_vec())
 }

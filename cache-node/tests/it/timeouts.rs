@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::rate_limits::one_request_left;
 use crate::support::{Node, SOON, fastest_of_three};
 use http::Method;
 use oci::Digest;
@@ -20,6 +21,8 @@ async fn only_one_pull_waits_for_a_stalled_manifest() {
     let node = Node::start(&source, "").await;
     node.cache(&old).await;
     source.push(&new);
+    // The registry's limits would stop background work, but not the fetch that continues a pull.
+    source.fault(On::manifests().method(Method::HEAD), one_request_left());
     let hangs = On::manifest(new.root().as_str()).method(Method::GET);
     let fault_guard = source.fault(hangs.clone(), Fault::Hang(Stage::Headers));
     // The node reuses the source's answer for a second.

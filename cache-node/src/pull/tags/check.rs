@@ -90,7 +90,9 @@ impl Tags {
             let why = format!("{} does not send {}", repository.host, head.digest);
             return Err(PullError::Timeout(why));
         }
-        let waiting = has_moved.then(|| self.stalled.wait_for(repository, &head.digest));
+        // Background work also waits at the registry's gate, so its delay says nothing about the manifest.
+        let is_pull = has_moved && request.has_client();
+        let waiting = is_pull.then(|| self.stalled.wait_for(repository, &head.digest, request));
         let found = Box::pin(self.manifest_of(tag_request, &head)).await;
         waiting.into_iter().for_each(Waiting::arrived);
         let found = found?;

@@ -37,6 +37,7 @@ pub(super) struct StalledManifests {
 pub(super) struct Waiting {
     stalled: StalledManifests,
     key: Option<Key>,
+    request: RequestScope,
     since: Instant,
 }
 
@@ -56,15 +57,18 @@ impl StalledManifests {
     }
 
     /// Registers a pull that starts to wait for a manifest.
-    pub(super) fn wait_for(&self, repository: &Repository, digest: &Digest) -> Waiting {
+    pub(super) fn wait_for(&self, repository: &Repository, digest: &Digest, request: RequestScope) -> Waiting {
         Waiting {
             stalled: self.clone(),
             key: Some((repository.clone(), digest.clone())),
+            request,
             since: Instant::now(),
         }
     }
 
-    fn start_fetch(&self, key: Key) {
+    /// The fetch continues the pull's `request`, so it does not wait at the registry's gate: pulls get the cached image
+    /// for as long as it runs.
+    fn start_fetch(&self, key: Key, request: RequestScope) {
         let mut fetches = self.lock();
         if fetches.len() >= FETCHES_MAX || !fetches.insert(key.clone()) {
             return;
@@ -77,7 +81,7 @@ impl StalledManifests {
         self.tasks.spawn("stalled manifest", async move {
             let (repository, digest) = &fetch.key;
             let manifests = &fetch.stalled.manifests;
-            let manifest = manifests.by_digest(repository, digest, RequestScope::background());
+            let manifest = manifests.by_digest(repository, digest, request);
             // The next pull finds the manifest in the cache, or waits for it again.
             timeout(fetch.stalled.fetch_max, manifest).await.ok();
         });
@@ -112,7 +116,7 @@ impl Drop for Waiting {
         if let Some(key) = self.key.take()
             && self.since.elapsed() >= STALLED_AFTER
         {
-            self.stalled.start_fetch(key);
+            self.stalled.start_fetch(key, self.request);
         }
     }
 }
