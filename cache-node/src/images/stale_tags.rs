@@ -15,7 +15,7 @@ use futures::future::join_all;
 use meta::{ReadError, view};
 use oci::{ImageReference, ManifestReference, Repository, SourceHost, Tag};
 use raft::MetaHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use upstream::Work;
 
 use crate::error::PullError;
@@ -28,9 +28,11 @@ use crate::worker::{Next, Worker, WorkerError};
 const PAGE: usize = 500;
 /// Maximum number of tags that one round checks at a registry.
 const PER_REGISTRY_MAX: usize = 1000;
-/// Timeout of one check, including the wait at the registry's gate. A registry that has asked for a pause must not hold
-/// up the next round.
+/// Timeout of one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a round waits at a registry's gate. That is longer than a turn behind a full queue of other routine work.
+/// A slower registry must not hold up the next round.
+const ROUND_MAX: Duration = Duration::from_mins(2);
 /// The pause after a round, as a multiple of the time that reading all tags took.
 const PAUSE_FACTOR: u32 = 200;
 /// The backoff for a tag that its registry denies or does not have, and how many such tags are remembered at most.
@@ -108,16 +110,17 @@ impl StaleTags {
     /// Checks the tags of one registry in a random order, so that a tag that always fails does not block the others.
     async fn check(&self, mut tags: Vec<(Repository, Tag)>) {
         fastrand::shuffle(&mut tags);
+        let deadline = Instant::now() + ROUND_MAX;
         for stale in tags {
             if !self.is_leader() || !self.refused().try_now(&stale, Instant::now()) {
                 continue;
             }
             let (repository, tag) = &stale;
-            let in_turn = async {
-                let _pass = self.sources.gate_for(repository, None).enter(Work::Routine, None).await;
-                self.tags.refresh(repository, tag, true).await
+            let gate = self.sources.gate_for(repository, None);
+            let Ok(_pass) = timeout_at(deadline, gate.enter(Work::Routine, None)).await else {
+                return self.refused().forget(&stale);
             };
-            match timeout(CHECK_TIMEOUT, in_turn).await {
+            match timeout(CHECK_TIMEOUT, self.tags.refresh(repository, tag, true)).await {
                 Ok(Ok(())) => self.refused().forget(&stale),
                 Ok(Err(PullError::NotFound | PullError::Denied(_))) => {}
                 Ok(Err(_)) | Err(_) => return self.refused().forget(&stale),

@@ -115,6 +115,12 @@ impl Sources {
         }
     }
 
+    /// Whether work has recently had to wait for a limit of the source of `repository`.
+    pub(crate) fn holds_work_back(&self, repository: &Repository) -> bool {
+        let limits = self.client.holding_limits();
+        limits.iter().any(|(host, _)| *host == repository.host)
+    }
+
     /// Returns a warning for each registry whose limits hold work back.
     pub(crate) fn limit_warnings(&self) -> Vec<String> {
         let limits = self.client.holding_limits().into_iter();

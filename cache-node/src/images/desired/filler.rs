@@ -139,14 +139,13 @@ impl Filler {
                     "{host} did not answer in {ATTEMPT_TIMEOUT:?}"
                 )))
             });
-            // If the registry's gate has learned a new limit during this attempt, the failure is probably due to that
-            // limit, and is not recorded as an error of the image.
-            let is_over_limit = matches!(result, Err(PullError::Unavailable { .. }))
-                && inner
-                    .parts
-                    .sources
-                    .gate_for(&reference.repository, None)
-                    .has_learned_since(began_at);
+            // A failure that is probably due to a limit of the registry is not recorded as an error of the image.
+            let (sources, repository) = (&inner.parts.sources, &reference.repository);
+            let is_over_limit = match result {
+                Err(PullError::Unavailable { .. }) => sources.gate_for(repository, None).has_learned_since(began_at),
+                Err(PullError::Timeout(_)) => sources.holds_work_back(repository),
+                _ => false,
+            };
             if step != Step::ConfirmTag && !is_over_limit {
                 inner.record_error(&reference, recorded_error.as_deref(), result.as_ref().err());
             }
