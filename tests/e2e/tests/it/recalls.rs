@@ -192,6 +192,22 @@ fn tag_is_rolled_back_or_repaired_and_the_evidence_stays_until_it_is_removed() {
 }
 
 #[test]
+fn deleted_image_is_an_only_copy_if_its_tag_has_moved_to_a_recalled_image() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let (good, bad) = (cached(&world, app("1", 1)), app("1", 2));
+    world.source.remove("app");
+    world.source.push(&bad);
+    sleep(CHECK_EXPIRED);
+    let verdict = || {
+        let output = world.cluster.kuik_output(&["check", "-o", "json", &name(&good)]);
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    assert_has(&verdict(), "\"moved\"");
+    recall(&world.cluster, 0, &[&format!("{HOST}/app@{}", bad.root())]);
+    assert_has(&verdict(), "\"gone\"");
+}
+
+#[test]
 fn recall_survives_the_restore_of_an_older_backup_and_is_part_of_a_newer_one() {
     let mut world = World::start(|cluster, _| cluster.nodes(1).restart(true));
     let bad = cached(&world, with_platforms("scanner", 1));
