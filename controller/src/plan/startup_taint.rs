@@ -43,10 +43,8 @@ fn notice(view: &View<'_>, node: &TaintedNode, prefetches: &Awaited<'_>) -> Opti
         return Some(Notice::warning("StartupIncomplete", text));
     }
     let Some(problem) = problem.or_else(|| prefetches.problem(&node.name)) else {
-        if let Some(name) = prefetches.inactive() {
-            let text = format!(
-                "{removed}, although the Prefetch {name} is missing, paused or invalid: see kubectl get prefetches"
-            );
+        if let Some(problem) = prefetches.hopeless() {
+            let text = format!("{removed}, although {problem}: see kubectl get prefetches");
             return Some(Notice::warning("StartupIncomplete", text));
         }
         let text = format!(

@@ -1,8 +1,9 @@
 //! Says whether a node has the images of the Prefetches that hold the startup taint.
 
 use jiff::Timestamp;
+use proto::reason::Reason;
 
-use super::lack::{NodeView, PrefetchView};
+use super::lack::{ImageView, NodeView, PrefetchView};
 use super::survey::message;
 use crate::state::State;
 
@@ -43,6 +44,7 @@ impl<'a> Awaited<'a> {
             let (image, lack) = view
                 .images
                 .iter()
+                .filter(|image| !is_recalled(view, image))
                 .find_map(|image| Some((image, view.lack(node, image)?)))?;
             // The events of nodes are in the namespace `default`.
             if view.state.is_private(&image.wanted.image) {
@@ -56,10 +58,15 @@ impl<'a> Awaited<'a> {
         })
     }
 
-    /// Returns a named Prefetch that no node can wait for.
-    pub(in crate::plan) fn inactive(&self) -> Option<&String> {
-        let is_active = |name: &String| self.views.iter().flatten().any(|view| view.wanted.name == *name);
-        self.names.iter().find(|name| !is_active(name))
+    /// Says what is wrong with a named Prefetch, if waiting for it cannot help.
+    pub(in crate::plan) fn hopeless(&self) -> Option<String> {
+        self.names.iter().find_map(|name| {
+            let Some(view) = self.views.iter().flatten().find(|view| view.wanted.name == *name) else {
+                return Some(format!("the Prefetch {name} is missing, paused or invalid"));
+            };
+            let has_recall = view.images.iter().any(|image| is_recalled(view, image));
+            has_recall.then(|| format!("the Prefetch {name} has a recalled image"))
+        })
     }
 
     /// Returns the end of a sentence about the named Prefetches that do not select the node, or an empty text.
@@ -75,4 +82,9 @@ impl<'a> Awaited<'a> {
         self.nodes
             .get(self.nodes.binary_search_by(|node| node.name.cmp(name)).ok()?)
     }
+}
+
+fn is_recalled(view: &PrefetchView<'_>, image: &ImageView<'_>) -> bool {
+    let cached = view.state.image_states.get(&image.wanted.image);
+    cached.is_some_and(|cached| Reason::Recalled.is_in(&cached.error))
 }

@@ -141,3 +141,18 @@ fn mistyped_prefetch_is_a_warning_and_delays_no_node() {
     connect(&mut world, false);
     assert_removed(&world, INCOMPLETE, "the Prefetch modles is missing");
 }
+
+#[test]
+fn node_waits_for_all_images_of_a_prefetch_but_a_recalled_one() {
+    let mut world = joined(&["models"]);
+    world.cache(A, |image| {
+        image.set_phase(proto::v1::ImagePhase::Failed);
+        image.error = proto::recall::message(&oci::Digest::sha256(b"a"), "steals tokens");
+    });
+    world.apply("models", json!({"images": [A, B]}));
+    connect(&mut world, false);
+    assert_eq!(world.pods(), "n0: b");
+    assert_eq!(removal(&world), None);
+    world.pull_next("n0");
+    assert_removed(&world, INCOMPLETE, "the Prefetch models has a recalled image");
+}
