@@ -91,7 +91,7 @@ endif
 chaos: ## Injects random faults into a cluster while clients pull; needs root (options: ARGS="--seed N --duration 1h")
 	@tools/setup chaos
 	@tools/build-programs $(QUICK) kuik cache-node proxy
-	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked --bin chaos -- $(ARGS)
+	@KUIK_BIN_DIR="$(CURDIR)/bin" KUIK_PROFILE=$(QUICK) $(ENV) cargo run --locked --bin chaos -- $(ARGS)
 
 cluster: ## Starts a Kubernetes cluster on this machine; needs root (options: ARGS="--nodes 2 --containerd mixed")
 	@tools/setup cluster

@@ -33,6 +33,7 @@ impl Options {
     /// Whether the cache is full, and evicts images throughout the run. The first release evicts nothing, a defect
     /// must be found quickly, and optimised programs keep every image for ten minutes.
     pub(crate) fn is_full(&self) -> bool {
-        self.seed % 2 == 1 && !self.upgrade && self.defect.is_none() && cfg!(debug_assertions)
+        let is_optimised = !cfg!(debug_assertions) || std::env::var("KUIK_PROFILE").is_ok_and(|name| name == "release");
+        self.seed % 2 == 1 && !self.upgrade && self.defect.is_none() && !is_optimised
     }
 }

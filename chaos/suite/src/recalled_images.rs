@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use e2e::{http, image, wait};
 use testkit::Image;
 
@@ -77,7 +77,8 @@ impl RecalledImages {
 }
 
 /// Recalls and lifts another digest until `ended` is set, so that the faults hit the list while it changes.
-pub(crate) fn change_until(site: &Site, ended: &AtomicBool) {
+pub(crate) fn change_until(site: &Site, ended: &AtomicBool) -> Result<()> {
+    let mut has_changed = false;
     let digest = oci::Digest::sha256(b"recalled for a while").to_string();
     for (number, node) in site.nodes.iter().cycle().enumerate() {
         if ended.load(Ordering::Relaxed) {
@@ -88,9 +89,11 @@ pub(crate) fn change_until(site: &Site, ended: &AtomicBool) {
             std::mem::swap(&mut put, &mut lift);
         }
         // The node may be down, or lack a quorum.
-        control::set_recalls(&node.host, &site.controller, put, lift).ok();
+        has_changed |= control::set_recalls(&node.host, &site.controller, put, lift).is_ok();
         sleep(INTERVAL * 5);
     }
+    ensure!(has_changed, "no change of the recalls has succeeded");
+    Ok(())
 }
 
 fn proxy_url() -> String {

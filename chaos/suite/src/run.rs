@@ -185,7 +185,7 @@ impl<'site> Run<'site> {
                     threads.push(scope.spawn(move || private.request_until(site, recorder, ended)));
                     let recalled = RecalledImages::recall(site)?;
                     threads.push(scope.spawn(move || recalled.request_until(site, recorder, ended)));
-                    scope.spawn(|| recalled_images::change_until(site, ended));
+                    threads.push(scope.spawn(|| recalled_images::change_until(site, ended)));
                     threads.push(scope.spawn(|| moving_tag::read_until(site, recorder, ended)));
                 }
                 self.follow_plan(processes)

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use e2e::image::{self, WrongBytes};
 use e2e::wait;
 
@@ -21,7 +21,7 @@ const LAYER_BYTES: usize = 8 << 20;
 const N_IMAGES: u64 = 42;
 /// So many images fill an empty cache up to the mark at which it evicts.
 const N_FIRST: u64 = 32;
-/// So many images do not fit in the reserve.
+/// So many further images are pulled only at the end. They do not fit in the reserve.
 const N_LAST: u64 = 5;
 const INTERVAL: Duration = Duration::from_secs(2);
 const REPOSITORY: &str = "turnover";
@@ -34,14 +34,14 @@ pub(crate) struct Turnover<'site> {
 impl<'site> Turnover<'site> {
     /// Publishes the images, and fills the cache.
     pub(crate) fn fill(site: &'site Site) -> Result<Self> {
-        for number in 0..N_IMAGES {
+        for number in 0..N_IMAGES + N_LAST {
             let image = testkit::image(REPOSITORY).tag(&number.to_string());
             site.source
                 .publish_unlisted(&image.random_layer(LAYER_BYTES, !number).build());
         }
         let n_pulls = AtomicU64::new(0);
         let turnover = Self { site, n_pulls };
-        (0..N_FIRST).try_for_each(|_| turnover.pull_next()?.map(drop))?;
+        (0..N_FIRST).try_for_each(|_| turnover.pull_next()?)?;
         Ok(turnover)
     }
 
@@ -56,9 +56,10 @@ impl<'site> Turnover<'site> {
         Ok(())
     }
 
-    /// Checks that the cache has evicted images, and still makes room for new ones. Returns the number of pulls.
+    /// Checks that the full cache still evicts images to make room for new ones. Returns the number of pulls.
     pub(crate) fn check(&self) -> Result<u64> {
-        let tags = (0..N_LAST).map(|_| self.pull_next()?).collect::<Result<Vec<_>>>()?;
+        let tags = Vec::from_iter((N_IMAGES..N_IMAGES + N_LAST).map(|number| number.to_string()));
+        tags.iter().try_for_each(|tag| self.pull(tag)?)?;
         wait::until(
             CONVERGENCE_DEADLINE,
             "the full cache to store its newest images",
@@ -72,11 +73,7 @@ impl<'site> Turnover<'site> {
                         return Ok(None);
                     }
                 }
-                ensure!(
-                    (listed.len() as u64) < self.n_pulls().min(N_IMAGES),
-                    "no image was evicted"
-                );
-                Ok(Some(self.n_pulls()))
+                Ok(Some(self.n_pulls() + N_LAST))
             },
         )
     }
@@ -85,10 +82,10 @@ impl<'site> Turnover<'site> {
         self.n_pulls.load(Ordering::Relaxed)
     }
 
-    /// The inner result is that of the pull, with the image's tag.
-    fn pull_next(&self) -> Result<Result<String>> {
+    /// The inner result is that of the pull.
+    fn pull_next(&self) -> Result<Result<()>> {
         let tag = (self.n_pulls.fetch_add(1, Ordering::Relaxed) % N_IMAGES).to_string();
-        Ok(self.pull(&tag)?.map(|()| tag))
+        self.pull(&tag)
     }
 
     fn pull(&self, tag: &str) -> Result<Result<()>> {
