@@ -26,8 +26,12 @@ fn full_volumes_are_upgraded_rolled_back_and_upgraded_again() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let upgraded = fixture.must(upgrade_twice(&fixture, SMALL_VOLUMES, || Ok(())));
-    let evicted = upgraded.others.iter().filter(|image| !upgraded.listed.contains(image));
-    assert!(evicted.count() > 3, "the cache was not full: {:?}", upgraded.listed);
+    let n_others = |listed: &[String]| upgraded.others.iter().filter(|image| listed.contains(image)).count();
+    let (n_before, n_after) = (n_others(&upgraded.listed_before), n_others(&upgraded.listed));
+    println!("{n_before} unpinned images before the upgrades, and {n_after} after them");
+    assert!(n_before < N_IMAGES - 2, "the cache was not full");
+    // Three images are pinned meanwhile. Each may evict one image, and the traffic's small image may evict another.
+    assert!(n_after > 0 && n_after + 4 >= n_before, "{:?}", upgraded.listed);
     fixture.must(pull_without_sources(
         &fixture,
         &[upgraded.kept, upgraded.listed].concat(),
@@ -63,6 +67,8 @@ struct Upgraded {
     others: Vec<String>,
     /// The images that `kuik images` lists as complete.
     listed: Vec<String>,
+    /// The same before the first upgrade.
+    listed_before: Vec<String>,
 }
 
 fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce() -> Result<()>) -> Result<Upgraded> {
@@ -78,6 +84,8 @@ fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce()
     let fill = (0..N_IMAGES).map(|number| pull(fixture, &format!("old-{number}")));
     let others = fill.collect::<Result<Vec<_>>>()?;
     let released_fields = json_fields(&kept[0], |arguments| cluster.kuik_of(&release, arguments))?;
+    let list = || complete_images(&cluster.kuik_of(&release, &["images", "--output=json"])?);
+    let listed_before = list()?;
 
     let tally = traffic::during(fixture, "steady", || {
         kuik.upgrade(cluster, &values, READY)?;
@@ -91,13 +99,19 @@ fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce()
     })?;
     tally.check()?;
     tally.check_speed()?;
+    tally.check_all_rewritten()?;
 
     let fields = json_fields(&kept[0], |arguments| cluster.kubectl_kuik(arguments))?;
     let missing: Vec<_> = released_fields.difference(&fields).collect();
     ensure!(missing.is_empty(), "scripts no longer find {missing:?}");
-    let listed = complete_images(&cluster.kuik_of(&release, &["images", "--output=json"])?)?;
+    let listed = list()?;
     ensure!(kept.iter().all(|image| listed.contains(image)), "{listed:?}");
-    Ok(Upgraded { kept, others, listed })
+    Ok(Upgraded {
+        kept,
+        others,
+        listed,
+        listed_before,
+    })
 }
 
 fn publish(fixture: &Fixture, name: &str) -> Result<String> {
