@@ -206,7 +206,7 @@ pub const HELP: [(&str, &str); 110] = [
     ),
     (
         "kube_image_keeper_node_only_copies_evicted_total",
-        "Unused only copies that were evicted for an image in use, as counted by the leader",
+        "Unused only copies that were evicted to make room for another image, as counted by the leader",
     ),
     (
         "kube_image_keeper_node_parent_bytes_total",
