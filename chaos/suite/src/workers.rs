@@ -23,6 +23,8 @@ const ATTEMPTS_MAX: usize = 3;
 const RETRY_AFTER: Duration = Duration::from_secs(4);
 /// Limit for a pull: its own time, two timeouts of peers, those of a cache node and the source, and a margin.
 const PULL_MAX: Duration = Duration::from_secs(20);
+/// The usual time from a first pull until its image is listed as complete.
+const RECORDED_WITHIN: Duration = Duration::from_millis(500);
 const CACHED_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The workers, which form a chain.
@@ -75,9 +77,11 @@ impl Workers {
                 bytes_per_second: u64::MAX,
                 ..rollout(&image, &[])
             };
-            at_once.run(&self.warming)?;
             let repository = format!("{SOURCE_HOST}/{}", image.repository());
             wait::until(CACHED_DEADLINE, "the image of a rollout to be complete", || {
+                // A full cache may evict the image right after storing it, unless the image is in use.
+                at_once.run(&self.warming)?;
+                sleep(RECORDED_WITHIN);
                 let mut images = site.nodes[0].images()?.images.into_iter();
                 Ok(images.find(|image| image.repository == repository && image.complete))
             })?;
