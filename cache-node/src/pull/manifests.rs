@@ -247,8 +247,8 @@ impl Manifests {
         Ok(())
     }
 
-    /// Returns the entry of a manifest that `repository` may serve. If the repository has no proof for the manifest,
-    /// queues its image for completion.
+    /// Returns the entry of a manifest that `repository` may serve, and queues its image for completion if it needs
+    /// that. No scan finds an image that has no tag.
     async fn read_entry(&self, repository: &Repository, digest: &Digest) -> Result<Option<ManifestEntry>, PullError> {
         let state = self.metadata.local();
         let entry = match state.read_from_memory(|state| ManifestEntry::read(&state, repository, digest)) {
@@ -260,7 +260,7 @@ impl Manifests {
             }
         };
         let entry = entry.map_err(|error| PullError::unreadable_state(&error))?;
-        if entry.as_ref().is_some_and(|entry| !entry.is_proven) {
+        if entry.as_ref().is_some_and(|entry| entry.needs_completion) {
             self.completion.complete(repository, digest);
         }
         Ok(entry)

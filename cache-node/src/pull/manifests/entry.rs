@@ -8,8 +8,8 @@ use oci::{Digest, MediaType, Repository};
 pub(crate) struct ManifestEntry {
     pub(super) media_type: MediaType,
     pub(super) content: EntryContent,
-    /// `false` if the repository may serve it only because another repository is public.
-    pub(super) is_proven: bool,
+    /// Whether its image is incomplete, as after a restore, or the repository has no proof for the manifest.
+    pub(super) needs_completion: bool,
 }
 
 pub(super) enum EntryContent {
@@ -35,12 +35,12 @@ impl ManifestEntry {
             Some(bytes) => EntryContent::Inline(bytes.into()),
             None => EntryContent::Blob,
         };
+        let needs_completion = !record.is_complete() || !links.is_proven(digest)?;
         let media_type = record.media_type;
-        let is_proven = links.is_proven(digest)?;
         Ok(Some(Self {
             media_type,
             content,
-            is_proven,
+            needs_completion,
         }))
     }
 }

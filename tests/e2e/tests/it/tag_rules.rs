@@ -229,6 +229,39 @@ fn served_image_is_complete_again_after_a_restore_during_a_cool_down() {
 }
 
 #[test]
+fn restored_images_that_no_tag_record_serves_become_complete() {
+    let (old, new) = (
+        World::start(|cluster, _| cluster.nodes(1)),
+        World::start(|cluster, _| cluster.nodes(1)),
+    );
+    let (good, bad, untagged) = (version(1), version(2), image("untagged").random_layer(1000, 3).build());
+    let by_digest = format!("registry.test/untagged@{}", untagged.root());
+    let pull_by_digest = |world: &World| {
+        e2e::image::digests(world.cluster.proxy_url(), &by_digest).unwrap();
+        world.wait_served(&untagged);
+    };
+    for image in [&untagged, &good, &bad] {
+        old.source.push(image);
+        new.source.push(image);
+        if image.root() == untagged.root() {
+            pull_by_digest(&old);
+        } else {
+            sleep(CHECK_EXPIRED);
+            old.assert_pulls(image);
+            old.wait_served(image);
+        }
+    }
+    old.change_rule(&["rollback", SCANNER]);
+    let backup = old.cluster.data().with_file_name("backup");
+    old.say(&["backup", backup.to_str().unwrap()]);
+
+    new.cache(&bad);
+    new.say(&["restore", backup.to_str().unwrap()]);
+    new.wait_served(&good);
+    pull_by_digest(&new);
+}
+
+#[test]
 fn freshness_of_a_tag_comes_before_that_of_the_configuration() {
     let (world, old, new) = (World::start(|cluster, _| cluster.nodes(1)), version(1), version(2));
     world.source.push(&old);

@@ -117,16 +117,17 @@ impl Completion {
     }
 
     /// Adds a tag's candidate to the waitlists, if this node may own it. Also adds the served image if it is
-    /// incomplete, unless the candidate is about to replace it.
+    /// incomplete, unless the candidate is about to replace it, and the image at which the tag is frozen.
     fn add_unfinished(&mut self, state: &impl Read, image: &Image) -> Result<(), ReadError> {
         let (repository, record) = (&image.repository, &image.record);
-        let is_outdated =
-            record.candidate.is_some() && !view::tag_settings(state, repository, &image.tag)?.holds_back(record);
+        let settings = view::tag_settings(state, repository, &image.tag)?;
+        let is_outdated = record.candidate.is_some() && !settings.holds_back(record);
         let peers = self.parts.peers.view();
         let digests = record
             .candidate
             .iter()
-            .chain(record.serving.iter().filter(|_| !is_outdated));
+            .chain(record.serving.iter().filter(|_| !is_outdated))
+            .chain(&settings.frozen_at);
         for digest in digests.filter(|digest| peers.may_own(digest.as_str())) {
             if record.candidate.as_ref() == Some(digest) {
                 self.add(ToComplete::Tag {
