@@ -363,6 +363,10 @@ fn why(refusal: Refusal, host: &SourceHost, reasons: &FailureReasons) -> String 
     if let Some(offline) = nodes.as_ref().filter(|why| Reason::Offline.is_in(why)) {
         return offline.to_string();
     }
+    // The proxy's own request then times out while it waits for the limit to end.
+    if let (Some(limited), None) = (nodes.as_ref().filter(|why| Reason::RateLimited.is_in(why)), upstream) {
+        return format!("no cache node can serve it, and {limited}");
+    }
     let of_nodes = match nodes {
         Some(nodes) if Some(nodes) != upstream.as_ref() => format!(" ({nodes})"),
         _ => String::new(),
@@ -405,6 +409,12 @@ mod tests {
                 None,
                 None,
                 "no cache node can serve it, and reg.test does not respond",
+            ),
+            (
+                Refusal::TimedOut,
+                Some("a [RateLimited]"),
+                None,
+                "no cache node can serve it, and a [RateLimited]",
             ),
             (
                 Refusal::Unavailable,

@@ -26,7 +26,9 @@ pub(crate) fn parse_argument(text: &str) -> Result<String, String> {
     }
     match text.parse()? {
         ImageArgument::Digest(digest) => Ok(digest.to_string()),
-        ImageArgument::ShortDigest(_) => Err("write the complete digest; kuik explain shows it".to_owned()),
+        ImageArgument::ShortDigest(_) => {
+            Err("write the complete digest; kuik explain or kuik history -o wide shows it".to_owned())
+        }
         ImageArgument::Image(image) => name_of(&image),
     }
 }
