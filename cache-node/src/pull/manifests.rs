@@ -130,11 +130,14 @@ impl Manifests {
         digest: &Digest,
         request: RequestScope,
     ) -> Result<FoundManifest, PullError> {
-        let raw = match self.cached(repository, digest, None).await? {
+        let raw = match self.cached(repository, digest, request, None).await? {
             Some(raw) => raw,
             None => match self.fetch(repository, digest, request).await {
                 Ok(found) => return Ok(found),
-                Err(error) => self.cached(repository, digest, Some(&error)).await?.ok_or(error)?,
+                Err(error) => self
+                    .cached(repository, digest, request, Some(&error))
+                    .await?
+                    .ok_or(error)?,
             },
         };
         let source = Source::Local;
@@ -202,6 +205,7 @@ impl Manifests {
         &self,
         repository: &Repository,
         digest: &Digest,
+        request: RequestScope,
         source_error: Option<&PullError>,
     ) -> Result<Option<RawManifest>, PullError> {
         let key = (repository.clone(), digest.clone());
@@ -212,13 +216,13 @@ impl Manifests {
             .map(|cached| (cached.raw.clone(), cached.take_due_check(Instant::now(), applied)));
         if let Some((raw, is_check_due)) = cached {
             if is_check_due {
-                self.ensure_recorded(repository, &raw).await?;
+                self.ensure_recorded(repository, &raw, request).await?;
             }
             return Ok(Some(raw));
         }
         let Some(ManifestEntry {
             media_type, content, ..
-        }) = self.read_entry(repository, digest).await?
+        }) = self.read_entry(repository, digest, request).await?
         else {
             return Ok(None);
         };
@@ -240,8 +244,13 @@ impl Manifests {
 
     /// Proposes a manifest in memory again if the replicated state does not have it: there was no quorum when it was
     /// fetched, the proposal was lost, or it was removed as unused.
-    async fn ensure_recorded(&self, repository: &Repository, raw: &RawManifest) -> Result<(), PullError> {
-        if self.read_entry(repository, raw.digest()).await?.is_none() {
+    async fn ensure_recorded(
+        &self,
+        repository: &Repository,
+        raw: &RawManifest,
+        request: RequestScope,
+    ) -> Result<(), PullError> {
+        if self.read_entry(repository, raw.digest(), request).await?.is_none() {
             self.store(repository, raw, None);
         }
         Ok(())
@@ -249,7 +258,12 @@ impl Manifests {
 
     /// Returns the entry of a manifest that `repository` may serve, and queues its image for completion if it needs
     /// that. No scan finds an image that has no tag.
-    async fn read_entry(&self, repository: &Repository, digest: &Digest) -> Result<Option<ManifestEntry>, PullError> {
+    async fn read_entry(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        request: RequestScope,
+    ) -> Result<Option<ManifestEntry>, PullError> {
         let state = self.metadata.local();
         let entry = match state.read_from_memory(|state| ManifestEntry::read(&state, repository, digest)) {
             Some(entry) => entry,
@@ -260,7 +274,7 @@ impl Manifests {
             }
         };
         let entry = entry.map_err(|error| PullError::unreadable_state(&error))?;
-        if entry.as_ref().is_some_and(|entry| entry.needs_completion) {
+        if request.may_ask_source() && entry.as_ref().is_some_and(|entry| entry.needs_completion) {
             self.completion.complete(repository, digest);
         }
         Ok(entry)

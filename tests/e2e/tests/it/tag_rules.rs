@@ -235,9 +235,13 @@ fn restored_images_that_no_tag_record_serves_become_complete() {
         World::start(|cluster, _| cluster.nodes(1)),
     );
     let (good, bad, untagged) = (version(1), version(2), image("untagged").random_layer(1000, 3).build());
-    let by_digest = format!("registry.test/untagged@{}", untagged.root());
     let pull_by_digest = |world: &World| {
-        e2e::image::digests(world.cluster.proxy_url(), &by_digest).unwrap();
+        let base = world.cluster.proxy_url();
+        http::get_bytes(&format!(
+            "{base}/v2/registry.test/untagged/manifests/{}",
+            untagged.root()
+        ))
+        .unwrap();
         world.wait_served(&untagged);
     };
     for image in [&untagged, &good, &bad] {
