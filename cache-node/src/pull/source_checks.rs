@@ -256,12 +256,12 @@ impl SourceChecks {
     /// Checks that pulls could get a tag's new image: it is not recalled, and the registry has all its layers, for the
     /// platforms that are cached.
     async fn check_new_image(&self, repository: &Repository, root: &Digest, parts: &Parts) -> Result<(), PullError> {
-        let recall = view::recall(&self.metadata.local(), root);
-        if recall.map_err(|error| PullError::unreadable_state(&error))?.is_some() {
-            return Err(PullError::NotFound);
-        }
         let (mut next, mut n_parts) = (vec![root.clone()], 0);
         while let Some(digest) = next.pop().filter(|_| n_parts < PARTS_MAX) {
+            let recall = view::recall(&self.metadata.local(), &digest);
+            if recall.map_err(|error| PullError::unreadable_state(&error))?.is_some() {
+                return Err(PullError::NotFound);
+            }
             let raw = self
                 .request(repository, || self.sources.check_manifest(repository, &digest))
                 .await?;

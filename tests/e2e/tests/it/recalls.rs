@@ -192,9 +192,9 @@ fn tag_is_rolled_back_or_repaired_and_the_evidence_stays_until_it_is_removed() {
 }
 
 #[test]
-fn deleted_image_is_an_only_copy_if_its_tag_has_moved_to_a_recalled_image() {
+fn deleted_image_is_an_only_copy_if_its_tag_has_moved_to_a_recalled_platform() {
     let world = World::start(|cluster, _| cluster.nodes(1));
-    let (good, bad) = (cached(&world, app("1", 1)), app("1", 2));
+    let (good, bad) = (cached(&world, with_platforms("app", 1)), with_platforms("app", 2));
     world.source.remove("app");
     world.source.push(&bad);
     sleep(CHECK_EXPIRED);
@@ -203,7 +203,8 @@ fn deleted_image_is_an_only_copy_if_its_tag_has_moved_to_a_recalled_image() {
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
     assert_has(&verdict(), "\"moved\"");
-    recall(&world.cluster, 0, &[&format!("{HOST}/app@{}", bad.root())]);
+    let platform = bad.manifests().keys().find(|digest| *digest != bad.root()).unwrap();
+    recall(&world.cluster, 0, &[&format!("{HOST}/app@{platform}")]);
     assert_has(&verdict(), "\"gone\"");
 }
 
