@@ -156,8 +156,9 @@ impl Answers {
     }
 
     pub(crate) fn note(&mut self, question: &Question, answer: Answer, now_s: u64) {
-        let failing = self.images.peek(&question.image).filter(|entry| entry.n_failures > 0);
-        let still_fails = answer == Answer::Unknown && failing.is_some_and(|entry| entry.is_unanswered(now_s));
+        let last = self.images.peek(&question.image);
+        let failing = last.filter(|entry| entry.is_unanswered(now_s));
+        let still_fails = answer == Answer::Unknown && failing.is_some();
         let answer = (question.topic != Topic::Survey).then_some(answer);
         if answer.is_none() && (still_fails || self.get(&question.image, now_s).is_some()) {
             return;

@@ -283,10 +283,13 @@ fn only_copy_outlasts_a_day_of_outage_at_the_registry_of_other_images() {
         _ if question.image == name(0) => Answer::No,
         _ => Answer::Unknown,
     };
-    for hours in [0, 1, 23] {
-        assert_eq!(cache.evicted_at(NOW_S + hours * 3600, answer), [0; 0], "{hours}");
+    assert_eq!(cache.evicted_at(NOW_S, answer), [0; 0]);
+    // The next outage begins a day later.
+    let (began_at_s, day_s) = (NOW_S + 24 * 3600, 24 * 3600);
+    for lasted_s in (0..day_s).step_by(600) {
+        assert_eq!(cache.evicted_at(began_at_s + lasted_s, answer), [0; 0], "{lasted_s}");
     }
-    assert_eq!(cache.evicted_at(NOW_S + 24 * 3600, answer), [0]);
+    assert_eq!(cache.evicted_at(began_at_s + day_s, answer), [0]);
 }
 
 #[test]
