@@ -43,7 +43,7 @@ fn notice(view: &View<'_>, node: &TaintedNode, prefetches: &Awaited<'_>) -> Opti
         return Some(Notice::warning("StartupIncomplete", text));
     }
     let Some(problem) = problem.or_else(|| prefetches.problem(&node.name)) else {
-        if let Some(problem) = prefetches.hopeless() {
+        if let Some(problem) = prefetches.hopeless(&node.name) {
             let text = format!("{removed}, although {problem}: see kubectl get prefetches");
             return Some(Notice::warning("StartupIncomplete", text));
         }

@@ -58,13 +58,15 @@ impl<'a> Awaited<'a> {
         })
     }
 
-    /// Says what is wrong with a named Prefetch, if waiting for it cannot help.
-    pub(in crate::plan) fn hopeless(&self) -> Option<String> {
+    /// Says what is wrong with a named Prefetch, if it cannot help the node to wait.
+    pub(in crate::plan) fn hopeless(&self, node: &str) -> Option<String> {
+        let node = self.node(node);
         self.names.iter().find_map(|name| {
             let Some(view) = self.views.iter().flatten().find(|view| view.wanted.name == *name) else {
                 return Some(format!("the Prefetch {name} is missing, paused or invalid"));
             };
-            let has_recall = view.images.iter().any(|image| is_recalled(view, image));
+            let has_recall =
+                node.is_some_and(|node| view.selects(node)) && view.images.iter().any(|image| is_recalled(view, image));
             has_recall.then(|| format!("the Prefetch {name} has a recalled image"))
         })
     }

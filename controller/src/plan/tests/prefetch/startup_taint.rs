@@ -155,4 +155,9 @@ fn node_waits_for_all_images_of_a_prefetch_but_a_recalled_one() {
     assert_eq!(removal(&world), None);
     world.pull_next("n0");
     assert_removed(&world, INCOMPLETE, "the Prefetch models has a recalled image");
+    world.apply(
+        "models",
+        json!({"images": [A, B], "nodeSelector": {"matchLabels": {"pool": "cpu"}}}),
+    );
+    assert_removed(&world, COMPLETE, "does not select the node");
 }
