@@ -55,9 +55,14 @@ impl World {
 
     /// Waits until the tag has moved to an image, and every node knows that.
     pub(crate) fn wait_served(&self, image: &Image) {
+        self.wait_complete_in("images", image);
+    }
+
+    /// Waits until an image is complete in this `list` of every node's report.
+    fn wait_complete_in(&self, list: &str, image: &Image) {
         let is_served = |node: &e2e::NodeStatus| {
             let report = http::get_bytes(&format!("{}/images", node.admin)).unwrap_or_default();
-            let rows = serde_json::from_slice::<Value>(&report).unwrap_or_default()["images"].take();
+            let rows = serde_json::from_slice::<Value>(&report).unwrap_or_default()[list].take();
             let mut rows = rows.as_array().into_iter().flatten();
             rows.any(|row| row["digest"] == image.root().as_str() && row["complete"] == true)
         };
@@ -242,7 +247,7 @@ fn restored_images_that_no_tag_record_serves_become_complete() {
             untagged.root()
         ))
         .unwrap();
-        world.wait_served(&untagged);
+        world.wait_complete_in("by_digest", &untagged);
     };
     for image in [&untagged, &good, &bad] {
         old.source.push(image);
