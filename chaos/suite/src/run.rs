@@ -17,7 +17,7 @@ use crate::checks::{self, Promise};
 use crate::clients::{ClientContext, N_CLIENTS};
 use crate::configuration::GRPC_PORT;
 use crate::control::{self, UNEVEN_ZONES};
-use crate::fault::{Kind, Scope};
+use crate::fault::{Fault, Kind, Scope};
 use crate::held_tags;
 use crate::history::{FailedStep, InjectedFault, Recorder};
 use crate::injection::{self, Injection, Targets};
@@ -218,6 +218,19 @@ impl<'site> Run<'site> {
         Ok(())
     }
 
+    /// Returns a rolling restart if the nodes of a full cache may have learned a rate limit in this round. They would
+    /// obey that limit for an hour, and could not check images as fast as the suite needs them evicted.
+    fn restart_after(&self, round: &Round) -> Option<Round> {
+        let has_limit = round.faults.iter().any(|fault| fault.kind == Kind::SourceLimits);
+        (has_limit && self.options.is_full()).then(|| Round {
+            faults: vec![Fault {
+                kind: Kind::RollingRestart,
+                nodes: (0..self.options.nodes).collect(),
+            }],
+            lasts: Duration::ZERO,
+        })
+    }
+
     /// Waits until a write is committed, so that a time without a commit belongs to the faults of one round.
     fn wait_commit(&self, processes: &mut Processes<'site>) -> Result<()> {
         let began = self.recorder.now();
@@ -228,7 +241,7 @@ impl<'site> Run<'site> {
         })
     }
 
-    /// Injects the faults of a round, ends them, and waits until the cluster has recovered.
+    /// Prepares the images of a round, and injects its faults.
     fn run_round(&self, number: usize, round: &Round, processes: &mut Processes<'site>) -> Result<()> {
         let has_peer = round.faults.iter().any(|fault| fault.kind.scope() == Scope::Peer);
         let workers = self.workers.as_ref().filter(|_| has_peer);
@@ -242,13 +255,20 @@ impl<'site> Run<'site> {
             acknowledged: &self.acknowledged,
             rollouts: workers.map(|workers| workers.prepare(self.site, number)).transpose()?,
         };
+        self.inject(number, round, &mut targets)?;
+        self.restart_after(round)
+            .map_or(Ok(()), |restart| self.inject(number, &restart, &mut targets))
+    }
+
+    /// Injects the faults of a round, ends them, and waits until the cluster has recovered.
+    fn inject(&self, number: usize, round: &Round, targets: &mut Targets<'_, 'site>) -> Result<()> {
         // The first release has no rules for tags.
         let cuts_all = round.faults.iter().any(|fault| fault.kind == Kind::PowerCutAll) && !self.options.upgrade;
         let last_write = cuts_all.then(|| LastWrite::commit(self.site, number)).transpose()?;
         let mut injected = Vec::new();
         for (position, fault) in round.faults.iter().enumerate() {
             let began = self.recorder.now();
-            let injection = Injection::begin(fault, number * 2 + position, &mut targets)?;
+            let injection = Injection::begin(fault, number * 2 + position, targets)?;
             injected.push((began, injection));
         }
         let end = self.recorder.now() + round.lasts;
@@ -260,7 +280,7 @@ impl<'site> Run<'site> {
         let (mut faults, mut result) = (Vec::new(), Ok(()));
         for (began, injection) in injected {
             let fault = injection.fault.clone();
-            let evidence = injection.end(&mut targets).with_context(|| format!("end the {fault}"));
+            let evidence = injection.end(targets).with_context(|| format!("end the {fault}"));
             let ended = self.recorder.now();
             faults.push(InjectedFault {
                 fault,
