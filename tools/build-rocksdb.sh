@@ -66,6 +66,9 @@ printf '%s\0' "$work"/unit*.cc "$sources/build_version.cc" |
 "${prefix}g++" -fPIC -c -x c++ -o "$work/keep.o" - <<<'extern "C" int kuik_keep_at_exit() { return 0; }'
 "${prefix}ar" crs "$work/librocksdb.a" "$work"/*.o
 "${prefix}objcopy" --redefine-sym __cxa_atexit=kuik_keep_at_exit "$work/librocksdb.a"
+# The linker looks in this directory first, and so links libstdc++ statically. The shared library of a GCC that is newer
+# than Debian's is neither in the image nor on the machines that install the packages.
+cp "$("${prefix}g++" -print-file-name=libstdc++.a)" "$work/"
 rm -f "$work"/*.o "$work"/*.cc "$work/list"
 chmod 755 "$work"
 rm -rf "$out"

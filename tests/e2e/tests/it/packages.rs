@@ -28,7 +28,7 @@ fn debian_package_serves_a_pull_and_a_purge_leaves_only_the_data() {
     let depends = root.run("dpkg-query --show --showformat '${Depends}' kuik");
     root.run("apt-get purge --yes kuik");
 
-    assert!(depends.contains("libstdc++6 (>= "), "{depends}");
+    assert!(depends.contains("libc6 (>= "), "{depends}");
     let mut left = files(&root);
     left.retain(|file| !before.contains(file));
     assert_eq!(left, ["/var/lib/kuik"]);
