@@ -1,6 +1,6 @@
 # kuik's image, for people who build with Docker or Podman: docker build --tag registry.example/team/kube-image-keeper:1 .
 # `make image` and `make install` need neither, and make a smaller image with the same programs, user and directories.
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 ARG PROFILE=release
 # For --version: --build-arg KUIK_COMMIT="$(git rev-parse --short=8 HEAD)"
 ARG KUIK_COMMIT

@@ -32,7 +32,7 @@ jobs:
           - tools/setup system && tools/object-store/run all make test-system ARGS="'e2e::it object_store::'"
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: 240
     env:
@@ -42,6 +42,7 @@ jobs:
         with: { fetch-depth: 0 }
       - uses: ./.github/actions/prepare
         with: { cache: system }
+      - run: rustup target add aarch64-unknown-linux-gnu x86_64-pc-windows-gnu aarch64-apple-darwin
       - run: echo "PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
       - run: ${{ matrix.command }}
       - if: always()

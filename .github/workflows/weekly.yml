@@ -12,7 +12,7 @@ jobs:
   cold:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: 45
     steps:

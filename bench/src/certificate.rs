@@ -34,7 +34,7 @@ impl Certificate {
         roots.add(CertificateDer::from_pem_file(&ca)?)?;
         let provider = CryptoProvider {
             cipher_suites: vec![ring::cipher_suite::TLS13_AES_128_GCM_SHA256],
-            ..ring::default_provider()
+            ..daemon::tls::ring_provider()
         };
         let config = ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
         let connector = Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into();

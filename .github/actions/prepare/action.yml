@@ -25,13 +25,9 @@ runs:
     - if: inputs.cache != ''
       uses: actions/cache@5a3ec84eff668545956fd18022155c47e93e2684 # v4.2.3
       with:
-        # Libraries only: the programs and tests are linked again for each commit.
         path: |
           /usr/local/cargo/registry
-          /__w/kuik-cache/target/*/.fingerprint
           /__w/kuik-cache/target/*/build
-          /__w/kuik-cache/target/*/deps/lib*
-          /__w/kuik-cache/target/*/deps/*.d
         key: dependencies-${{ inputs.cache }}-${{ hashFiles('Cargo.toml', 'Cargo.lock', 'rust-toolchain.toml') }}
     - if: inputs.micromamba == 'true'
       uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3

@@ -67,7 +67,7 @@ impl Loads {
         let earlier = record
             .history
             .iter()
-            .map(|entry| Some(&entry.digest).filter(|_| !entry.released));
+            .map(|entry| (!entry.released).then_some(&entry.digest));
         for digest in [record.serving.as_ref()]
             .into_iter()
             .chain(earlier)

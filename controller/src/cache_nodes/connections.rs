@@ -70,7 +70,7 @@ fn client_config(identity: &Identity) -> Result<ClientConfig, Box<dyn Error>> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates(&identity.ca)?);
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes())?;
-    let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let mut config = ClientConfig::builder_with_provider(Arc::new(daemon::tls::ring_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_auth_cert(certificates(&identity.cert)?, key)?;

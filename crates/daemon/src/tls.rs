@@ -236,6 +236,13 @@ pub fn identity((cert_path, cert): (&Path, &[u8]), (key_path, key): (&Path, &[u8
 /// The ALPN names of the protocols, in the order of [`Protocol`].
 const ALPN: [&[u8]; 2] = [b"http/1.1", b"h2"];
 
+/// Returns the algorithms of ring, which is kuik's only TLS provider.
+#[must_use]
+#[expect(deprecated, reason = "only because ring has no post-quantum algorithms")]
+pub fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// Returns ring's crypto provider, which prefers AES-128: these connections transfer blobs, and it takes a fifth less
 /// CPU time than AES-256.
 fn provider() -> CryptoProvider {
@@ -246,7 +253,7 @@ fn provider() -> CryptoProvider {
             TLS13_AES_256_GCM_SHA384,
             TLS13_CHACHA20_POLY1305_SHA256,
         ],
-        ..ring::default_provider()
+        ..ring_provider()
     }
 }
 

@@ -188,9 +188,9 @@ impl State {
 #[cfg(test)]
 mod tests {
     use proto::v1::AdmitRequest;
-    use rustls::crypto::ring::default_provider;
     use testkit::Authority;
     use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
+    use testkit::ring_provider;
     use tokio::net::TcpListener;
     use tokio::time::timeout;
 
@@ -229,7 +229,7 @@ mod tests {
         let connect = Duration::from_millis(100);
         let nodes = ControlNodes::new(known(&[url]), true, Timeouts { connect, ..TIMEOUTS });
         assert!(nodes.current().is_empty());
-        let tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let tls = ClientConfig::builder_with_provider(Arc::new(ring_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(Authority::new().roots());

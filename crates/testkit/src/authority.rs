@@ -5,11 +5,17 @@
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
+
+/// Returns the algorithms of ring, for the tests of crates that do not depend on `daemon`.
+#[expect(deprecated, reason = "only because ring has no post-quantum algorithms")]
+pub fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
 
 /// A CA for one test.
 pub struct Authority(pub CertifiedIssuer<'static, KeyPair>);
@@ -49,7 +55,7 @@ impl Authority {
     /// Creates the TLS settings of a server for `name`, with a certificate of this CA. It requires a client certificate
     /// if `mutual`.
     pub fn server(&self, name: &str, mutual: bool) -> TlsAcceptor {
-        let provider = Arc::new(default_provider());
+        let provider = Arc::new(ring_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let builder = if mutual {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()), provider).build();

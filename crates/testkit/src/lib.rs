@@ -6,6 +6,7 @@
 //! Never part of a release: crates list it only under `dev-dependencies`. It panics where a test would.
 
 mod authority;
+mod built;
 pub mod fake_cache_node;
 pub mod fake_cloud;
 mod fake_registry;
@@ -22,7 +23,8 @@ pub mod secrets;
 mod volume;
 mod wait;
 
-pub use authority::{Authority, Leaf};
+pub use authority::{Authority, Leaf, ring_provider};
+pub use built::built_programs;
 pub use fake_registry::{
     Auth, Builder, ConnectHang, FakeRegistry, Fault, FaultHandle, Limits, On, Route, Seen, Stage, serve,
 };

@@ -10,10 +10,10 @@ mod verifiers;
 
 use std::sync::Arc;
 
+use daemon::tls::ring_provider;
 use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, VerifierBuilderError, WebPkiServerVerifier};
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use tokio::sync::OnceCell;
@@ -61,7 +61,7 @@ pub(crate) struct LazyTls {
 /// Checks that the key matches the certificate, and that both are of a supported kind.
 pub(crate) fn check_identity(identity: &ClientIdentity) -> Result<(), rustls::Error> {
     let (chain, key) = (identity.chain.clone(), identity.key.clone_key());
-    CertifiedKey::from_der(chain, key, &ring::default_provider()).map(drop)
+    CertifiedKey::from_der(chain, key, &ring_provider()).map(drop)
 }
 
 impl LazyTls {

@@ -23,6 +23,9 @@ pub mod source;
 mod store_server;
 pub mod wait;
 
+// Only tests use it; Cargo.toml says why it is no dev-dependency.
+use fantoccini as _;
+
 pub use certificates::CertificateAuthority;
 pub use cluster::{Cluster, ClusterBuilder, DEMO_IMAGE, NodeStatus, is_store_mode};
 pub use host::Host;

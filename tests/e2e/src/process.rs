@@ -237,11 +237,7 @@ fn stat(pid: u32) -> Result<Vec<String>> {
 pub fn program(name: &str) -> Result<PathBuf> {
     let directory = match std::env::var_os("KUIK_BIN_DIR") {
         Some(directory) => PathBuf::from(directory),
-        None => {
-            let test = std::env::current_exe().context("find this test's program")?;
-            let beside = test.ancestors().find(|path| !path.ends_with("deps") && path.is_dir());
-            beside.context("a program has no directory")?.to_owned()
-        }
+        None => testkit::built_programs()?,
     };
     let path = directory.join(name);
     if !path.is_file() {

@@ -3,8 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
-
 /// Environment variable with the kubeconfig of an existing cluster, for example of kind or k3s.
 pub(crate) const KUBECONFIG_VARIABLE: &str = "KUIK_E2E_KUBECONFIG";
 
@@ -59,13 +57,6 @@ impl Access {
 /// Returns a command that runs with the programs of `tools/setup` in its PATH.
 pub(crate) fn with_env() -> Command {
     Command::new(checkout().join("tools/with-env"))
-}
-
-/// Returns the directory of the programs that were built with this test.
-pub(crate) fn beside_this_test() -> Result<PathBuf> {
-    let test = std::env::current_exe().context("find this test's program")?;
-    let beside = test.ancestors().find(|path| !path.ends_with("deps") && path.is_dir());
-    Ok(beside.context("a program has no directory")?.to_owned())
 }
 
 /// Returns the root of the checkout that the test runs in.

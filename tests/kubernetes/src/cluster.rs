@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::access::{Access, beside_this_test};
+use crate::access::Access;
 use crate::infrastructure::Infrastructure;
 use crate::names::NAMESPACE;
 use crate::recording::Recording;
@@ -97,7 +97,7 @@ impl Cluster {
         let mut command = self.access.with_kubeconfig();
         command
             .args(["sh", "-c", "exec \"$@\" 2>&1", "sh"])
-            .arg(beside_this_test()?.join("kuik"));
+            .arg(testkit::built_programs()?.join("kuik"));
         command.args(arguments).args(["--namespace", NAMESPACE]);
         Recording::start(command)
     }
@@ -105,7 +105,11 @@ impl Cluster {
     /// Returns a `kubectl kuik` command, and the directory with the plugin, which must stay until the command runs.
     pub(crate) fn plugin(&self, arguments: &[&str]) -> Result<(Command, TempDir)> {
         let plugins = tempfile::tempdir().context("create a directory for the plugin")?;
-        symlink(beside_this_test()?.join("kuik"), plugins.path().join("kubectl-kuik")).context("link the plugin")?;
+        symlink(
+            testkit::built_programs()?.join("kuik"),
+            plugins.path().join("kubectl-kuik"),
+        )
+        .context("link the plugin")?;
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = std::iter::once(plugins.path().to_owned()).chain(std::env::split_paths(&path));
         let mut command = self.access.with_kubeconfig();

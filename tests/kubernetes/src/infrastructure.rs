@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::access::{Access, beside_this_test};
+use crate::access::Access;
 use crate::recording::Recording;
 use crate::shell;
 
@@ -351,7 +351,7 @@ impl Infrastructure {
     /// If it cannot be started.
     pub fn keep_running(&self, program: &str, arguments: &[&str]) -> Result<Recording> {
         let mut command = self.access.script(&["in-network"]);
-        command.arg(beside_this_test()?.join(program)).args(arguments);
+        command.arg(testkit::built_programs()?.join(program)).args(arguments);
         Recording::start(command)
     }
 

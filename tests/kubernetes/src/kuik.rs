@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::access::{beside_this_test, with_env};
+use crate::access::with_env;
 use crate::cluster::Cluster;
 use crate::infrastructure::Infrastructure;
 use crate::installer::Installer;
@@ -54,7 +54,7 @@ impl Kuik {
             bail!("set {IMAGE_VARIABLE} to kuik's image: the tests cannot push one to this cluster");
         };
         let configured = std::env::var_os(PROGRAMS_VARIABLE).map(PathBuf::from);
-        let programs = configured.map_or_else(beside_this_test, Ok)?;
+        let programs = configured.map_or_else(testkit::built_programs, Ok)?;
         push_image(infra, &programs, OWN_IMAGE)?;
         Ok(OWN_IMAGE.to_owned())
     }
@@ -198,7 +198,7 @@ fn is_ready(workload: &Value) -> bool {
 
 /// Packs the programs of a directory into an image and pushes it.
 fn push_image(infra: &Infrastructure, programs: &Path, image: &str) -> Result<()> {
-    let xtask = beside_this_test()?.join("xtask");
+    let xtask = testkit::built_programs()?.join("xtask");
     if !xtask.is_file() {
         bail!("no {}: run `make test-system`, which builds it", xtask.display());
     }

@@ -138,7 +138,7 @@ impl Usage {
     pub(crate) fn dropped(&self, bytes: u64) {
         let less = |count: u64| Some(count.saturating_sub(bytes));
         let counted = &self.counts.blob_bytes;
-        counted.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).ok();
+        counted.try_update(Ordering::Relaxed, Ordering::Relaxed, less).ok();
     }
 
     /// Subtracts a committed blob that was deleted.

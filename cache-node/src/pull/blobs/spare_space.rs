@@ -18,6 +18,6 @@ impl SpareSpace {
     /// Takes space for one replica. Returns `false` if there is too little.
     pub(super) fn take(&self, size_bytes: u64) -> bool {
         let rest = |bytes: u64| bytes.checked_sub(size_bytes);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok()
     }
 }

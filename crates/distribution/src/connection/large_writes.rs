@@ -72,11 +72,18 @@ mod tests {
     async fn slow_client_keeps_only_one_write_of_limited_size() {
         let own = rcgen::generate_simple_self_signed(["registry".to_owned()]).unwrap();
         let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
-        let server = ServerConfig::builder().with_no_client_auth();
+        let provider = Arc::new(daemon::tls::ring_provider());
+        let server = ServerConfig::builder_with_provider(Arc::clone(&provider));
+        let server = server
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let server = server.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
         let mut roots = RootCertStore::empty();
         roots.add(own.cert.der().clone()).unwrap();
-        let client = ClientConfig::builder()
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
             .with_root_certificates(roots)
             .with_no_client_auth();
         let (server_socket, client_socket) = duplex(4096);

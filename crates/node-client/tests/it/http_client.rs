@@ -11,8 +11,8 @@ use node_client::{NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl};
 use oci::{Digest, ManifestReference, Repository};
 use proto::node_http::{CacheIndex, Hops, NodeFailure, Notes, SOURCE_HEADER, Source, Warning};
 use rustls::ClientConfig;
-use rustls::crypto::ring::default_provider;
 use testkit::Authority;
+use testkit::ring_provider;
 use testkit::scripted::{INDEX, MANIFEST, Reply, Server, hang, manifest, reply};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -282,7 +282,7 @@ async fn a_nodes_failure_arrives_as_itself() {
 async fn client_and_node(ca: &Authority, connect_timeout: Duration) -> (NodeClient, Server) {
     let node = Server::start_tls(ca.server("127.0.0.1", true), |_| manifest()).await;
     let (chain, key) = ca.leaf("proxy");
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring_provider()));
     let builder = builder
         .with_safe_default_protocol_versions()
         .unwrap()

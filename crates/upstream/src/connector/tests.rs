@@ -6,10 +6,10 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Mutex, mpsc};
 
+use daemon::tls::ring_provider;
 use futures::FutureExt;
 use futures::future::join;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -38,7 +38,7 @@ impl Identity {
     fn new() -> Self {
         let CertifiedKey { cert, signing_key } = generate_simple_self_signed([NAME.to_owned()]).unwrap();
         let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
-        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = ServerConfig::builder_with_provider(Arc::new(ring_provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap();
         let config = builder.with_no_client_auth();
         let config = config.with_single_cert(vec![cert.der().clone()], key).unwrap();
@@ -74,7 +74,7 @@ impl Fixture {
         };
         let mut roots = RootCertStore::empty();
         roots.add(identity.certificate.clone()).unwrap();
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring_provider()));
         let builder = builder.with_safe_default_protocol_versions().unwrap();
         let tls = builder.with_root_certificates(roots).with_no_client_auth();
         let shared = Shared {

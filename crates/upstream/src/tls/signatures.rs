@@ -5,9 +5,10 @@
 use std::fmt;
 use std::sync::LazyLock;
 
+use daemon::tls::ring_provider;
 use p256::ecdsa::signature::hazmat::PrehashVerifier;
 use rustls::SignatureScheme;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
@@ -66,7 +67,7 @@ static P521_SHA256: Ecdsa = Ecdsa {
 static SHA512: [Algorithm; 3] = [&P521_SHA512, &P384_SHA512, &P256_SHA512];
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    let of_ring = ring::default_provider().signature_verification_algorithms;
+    let of_ring = ring_provider().signature_verification_algorithms;
     let more: [Algorithm; 5] = [&P256_SHA512, &P384_SHA512, &P521_SHA512, &P521_SHA384, &P521_SHA256];
     let mut mapping: Vec<Scheme> = vec![(SignatureScheme::ECDSA_NISTP521_SHA512, &SHA512)];
     mapping.extend_from_slice(of_ring.mapping);
@@ -80,7 +81,7 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
 pub(super) fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: *ALGORITHMS,
-        ..ring::default_provider()
+        ..ring_provider()
     }
 }
 

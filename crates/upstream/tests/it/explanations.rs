@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::support::{Server, config, hang, manifest, reply, repository, tag};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use daemon::tls::ring_provider;
 use proto::report::FailureKind;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
@@ -39,7 +39,7 @@ fn identity(names: &[&str], mutual: bool, change: impl FnOnce(&mut CertificatePa
     } else {
         leaf.signed_by(&key, &ca).unwrap()
     };
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(ring_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .unwrap();

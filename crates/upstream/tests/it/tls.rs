@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crate::support::{Authority, Leaf, Server, config, manifest, reply, repository, tag};
+use daemon::tls::ring_provider;
 use oci::Repository;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
 use rustls::ServerConfig;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
@@ -45,7 +45,7 @@ async fn a_private_ca_is_trusted_only_if_configured() {
 
 /// Sends a request to a registry with the certificate `leaf`, and trusts the certificate `configured`.
 async fn head_with(leaf: Leaf, configured: &CertificateDer<'static>) -> Result<(), UpstreamError> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(ring_provider()));
     let builder = builder
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -118,10 +118,10 @@ async fn a_configured_certificate_signs_others_only_if_it_is_a_ca() {
 #[tokio::test]
 async fn a_configured_certificate_requires_its_own_key() {
     let (configured, other) = (self_signed("127.0.0.1", |_| {}), self_signed("127.0.0.1", |_| {}));
-    let key = default_provider().key_provider.load_private_key(other.1).unwrap();
+    let key = ring_provider().key_provider.load_private_key(other.1).unwrap();
     let mismatched = Arc::new(CertifiedKey::new(configured.0.clone(), key));
     for version in [&TLS12, &TLS13] {
-        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = ServerConfig::builder_with_provider(Arc::new(ring_provider()));
         let builder = builder
             .with_protocol_versions(&[version])
             .unwrap()
@@ -189,9 +189,9 @@ fn of_version_1(certificate: &CertificateDer<'_>) -> CertificateDer<'static> {
 #[tokio::test]
 async fn an_insecure_host_may_have_a_version_1_certificate() {
     let (chain, key) = self_signed("127.0.0.1", |_| {});
-    let key = default_provider().key_provider.load_private_key(key).unwrap();
+    let key = ring_provider().key_provider.load_private_key(key).unwrap();
     let old = Arc::new(CertifiedKey::new(vec![of_version_1(&chain[0])], key));
-    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(ring_provider()));
     let builder = builder.with_protocol_versions(&[&TLS13]).unwrap().with_no_client_auth();
     let server = Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(old))));
     let server = Server::start_tls(TlsAcceptor::from(server), |_| manifest()).await;

@@ -49,7 +49,8 @@ fn directory_with_other_files_is_not_replaced() {
 /// Returns the directory of the programs that were built with this test.
 fn built_programs() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    test.parent().and_then(Path::parent).unwrap().to_owned()
+    let directory = test.ancestors().find(|directory| directory.join("kuik").is_file());
+    directory.unwrap().to_owned()
 }
 
 fn build(programs: &Path, output: &Path) -> PathBuf {

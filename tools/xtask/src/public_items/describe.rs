@@ -79,7 +79,7 @@ fn impls_by_type(index: &Index) -> BTreeMap<Id, Vec<(&str, &ItemImpl)>> {
         };
         let mut writer = Writer::new(index, &no_names, module, None);
         writer.of_type(&block.self_ty);
-        if let Some((_, name, _)) = &block.trait_ {
+        if let Some((name, _)) = &block.trait_ {
             writer.write(name, Writer::visit_path_mut);
         }
         let owner = match own {
@@ -225,7 +225,7 @@ impl Description<'_> {
             _ => format!(" for{} {implementor}", self.writer.generics(&block.generics)),
         };
         match &block.trait_ {
-            Some((_, name, _)) => self.add_trait_impl(path, block, name, &condition),
+            Some((name, _)) => self.add_trait_impl(path, block, name, &condition),
             None => self.add_methods(path, block, &condition),
         }
     }

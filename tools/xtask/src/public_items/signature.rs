@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quote::{ToTokens, format_ident};
+use quote::{ToTokens, format_ident, quote};
 use syn::visit_mut::{self, VisitMut};
-use syn::{FnArg, Generics, Item, PathSegment, Signature, Type};
+use syn::{FnArg, Generics, Item, PathSegment, Receiver, ReceiverKind, Signature, Type};
 
 use super::index::{Id, Index, Target};
 
@@ -53,16 +53,25 @@ impl<'a> Writer<'a> {
     pub(super) fn function(&mut self, signature: &Signature) -> String {
         let generics = self.generics(&signature.generics);
         let arguments = signature.inputs.iter().map(|argument| match argument {
-            FnArg::Receiver(receiver) => self.of_type(&receiver.ty).replace("Self", "self"),
+            FnArg::Receiver(receiver) => self.receiver(receiver),
             FnArg::Typed(argument) => self.of_type(&argument.ty),
         });
         let arguments = Vec::from_iter(arguments).join(", ");
         let result = self.write(&signature.output, Self::visit_return_type_mut);
         let (is_async, is_unsafe) = (
             signature.asyncness.to_token_stream(),
-            signature.unsafety.to_token_stream(),
+            signature.safety.to_token_stream(),
         );
         tidy(&format!("fn{generics}({arguments}) {result} {is_async} {is_unsafe}"))
+    }
+
+    /// Writes the type of `self`, such as `&mut self` or `Arc<self>`.
+    fn receiver(&mut self, receiver: &Receiver) -> String {
+        match &receiver.kind {
+            ReceiverKind::Typed(_, written) => self.of_type(written).replace("Self", "self"),
+            ReceiverKind::Reference(_, lifetime, mutability) => tidy(&quote!(&#lifetime #mutability self).to_string()),
+            _ => "self".to_owned(),
+        }
     }
 
     /// Writes any node of the syntax. `visit` is the method of [`VisitMut`] for that node.
@@ -113,7 +122,7 @@ impl VisitMut for Writer<'_> {
     fn visit_path_mut(&mut self, path: &mut syn::Path) {
         visit_mut::visit_path_mut(self, path);
         let target = self.index.resolve_type(self.module, path);
-        let Some(last) = path.segments.pop().map(syn::punctuated::Pair::into_value) else {
+        let Some(last) = path.segments.pop() else {
             return;
         };
         let whole = match target {

@@ -13,6 +13,12 @@ use crate::workspace::workspace_root;
 /// Names an existing cluster for the tests on Kubernetes.
 const KUBECONFIG_VARIABLE: &str = "KUIK_E2E_KUBECONFIG";
 const RELEASES: [&str; 4] = ["0cdc728", "8a36b19e", "d649f581", "62c49fe4"];
+/// The platforms of `tools/cross`.
+const CROSS_TARGETS: [&str; 3] = [
+    "aarch64-unknown-linux-gnu",
+    "x86_64-pc-windows-gnu",
+    "aarch64-apple-darwin",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
@@ -32,7 +38,7 @@ pub(super) enum Need {
     Tmux,
     /// Debian's dockerd, and namespaces for it.
     Docker,
-    /// What `tools/cross` needs to install its compilers.
+    /// Rust's standard libraries for `tools/cross`, and root, so that it can install its C compilers.
     CrossCompilers,
     /// The test cluster, or the one that [`KUBECONFIG_VARIABLE`] names.
     Kubernetes,
@@ -98,8 +104,11 @@ impl Need {
                 .or_else(|| set_up(is_installed("KUIK_OLD_DOCKER"), "Debian's Docker")),
             Self::CrossCompilers => Self::Root.obstacle().or_else(|| {
                 unless(
-                    cfg!(target_arch = "x86_64") && succeeds("micromamba", &["--version"]),
-                    "needs micromamba on amd64",
+                    cfg!(target_arch = "x86_64") && CROSS_TARGETS.into_iter().all(has_standard_library),
+                    &format!(
+                        "needs amd64 and more targets: run rustup target add {}",
+                        CROSS_TARGETS.join(" ")
+                    ),
                 )
             }),
             Self::Kubernetes if is_cluster_named => None,
@@ -142,6 +151,13 @@ fn is_root() -> bool {
 /// Whether the path in a variable of `tools/with-env` exists.
 fn is_installed(variable: &str) -> bool {
     std::env::var_os(variable).is_some_and(|path| Path::new(&path).exists())
+}
+
+fn has_standard_library(target: &str) -> bool {
+    let mut rustc = Command::new("rustc");
+    rustc.args(["--print", "target-libdir", "--target", target]);
+    let output = rustc.current_dir(workspace_root()).output();
+    output.is_ok_and(|output| Path::new(String::from_utf8_lossy(&output.stdout).trim()).exists())
 }
 
 fn succeeds(program: &str, arguments: &[&str]) -> bool {

@@ -46,7 +46,7 @@ impl ServerCertVerifier for AcceptAny {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ring::default_provider()
+        crate::tls::ring_provider()
             .signature_verification_algorithms
             .supported_schemes()
     }
@@ -54,7 +54,7 @@ impl ServerCertVerifier for AcceptAny {
 
 /// Returns the certificate that a client gets; `None` if the handshake fails.
 async fn served_certificate(config: &Arc<ServerConfig>) -> Option<Vec<u8>> {
-    let client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let client = ClientConfig::builder_with_provider(Arc::new(crate::tls::ring_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use daemon::tls::ring_provider;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tempfile::NamedTempFile;
 use tokio::net::{TcpListener, TcpStream};
@@ -9,7 +10,6 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 
 use crate::object_store::world::{MIB, PREFIX, World};
 
@@ -26,7 +26,7 @@ fn terminate_tls(runtime: &Runtime, ca: &Ca, target: &str) -> String {
     let (key, target) = (KeyPair::generate().unwrap(), target.to_owned());
     let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
     let chain = vec![params.signed_by(&key, ca).unwrap().into()];
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(ring_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

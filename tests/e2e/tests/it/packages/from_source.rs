@@ -21,10 +21,10 @@ fn cargo_installs_the_plugin_without_rocksdb_and_then_programs_that_serve_a_pull
 
     let help = root.run("kubectl-kuik --help");
     assert!(help.contains("Usage: kubectl kuik"), "{help}");
-    let scripts = run(Command::new("ls").arg(work.path().join("target/debug/build")));
-    assert!(scripts.contains("ring-"), "{scripts}");
+    let crates = run(Command::new("ls").arg(work.path().join("target/debug/build")));
+    assert!(crates.lines().any(|name| name == "ring"), "{crates}");
     for unwanted in ["rocksdb", "clang-sys"] {
-        assert!(!scripts.contains(unwanted), "{scripts}");
+        assert!(!crates.contains(unwanted), "{crates}");
     }
 
     run(cargo_install(&root, work.path()).args(["kuik", "cache-node", "proxy"]));

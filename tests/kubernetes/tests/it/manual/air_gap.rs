@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use kubernetes_e2e::manual::{Terminal, block, fill_in};
 use kubernetes_e2e::pods::image_of;
 use kubernetes_e2e::{Fixture, Pod, READY_DEADLINE, Source, wait_ready};
@@ -76,8 +76,7 @@ fn follow_guide(fixture: &Fixture) -> Result<()> {
 
 /// Writes the packages of two versions, and the archive of an application.
 fn pack(terminal: &Terminal<'_>, files: &Path, app: &str) -> Result<()> {
-    let test = std::env::current_exe()?;
-    let programs = test.ancestors().nth(2).context("the directory of the programs")?;
+    let programs = testkit::built_programs()?;
     terminal.replace(
         "kubectl-kuik",
         &format!("exec -a kubectl-kuik {programs:?}/kuik \"$@\""),
