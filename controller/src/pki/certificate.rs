@@ -134,8 +134,9 @@ pub(crate) fn create_certificate(
     })
 }
 
+/// Creates a key on P-256. With rcgen's default, P-384, a handshake takes much more CPU time.
 fn create_key(name: &str) -> Result<KeyPair, CertificateError> {
-    KeyPair::generate().map_err(|source| CertificateError::Make {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|source| CertificateError::Make {
         name: name.to_owned(),
         source,
     })
@@ -176,6 +177,12 @@ mod tests {
         assert_eq!(leaf.names, names);
         assert!(leaf.begin < now() && now() < leaf.renew_at() && leaf.renew_at() < leaf.end);
         assert_eq!(leaf.end.as_second() - leaf.begin.as_second(), 365 * 24 * 3600);
+    }
+
+    #[test]
+    fn keys_are_on_p256() {
+        let key = KeyPair::from_pem(&create_ca(now()).unwrap().key).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     }
 
     #[test]

@@ -205,7 +205,9 @@ fn keys_are_read_in_all_file_formats() {
 #[test]
 fn short_der_keys_are_read() {
     let ed25519 = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap().serialize_der();
-    let p256 = KeyPair::generate().unwrap().serialize_der();
+    let p256 = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .unwrap()
+        .serialize_der();
     let (pkcs8, _) = der::split(&p256).unwrap();
     let sec1 = der::elements(pkcs8.content).nth(2).unwrap().content.to_vec();
     for key in [ed25519, sec1] {
