@@ -3,6 +3,7 @@
 use std::error::Error;
 
 use http::StatusCode;
+use object_store::client::{HttpError, HttpErrorKind};
 
 use super::quote::{code, explanation, joined, printable};
 
@@ -51,11 +52,24 @@ impl CloudError {
         Self::new(kind, format!("{host} responds with {quote}{advice}"))
     }
 
+    /// Returns the problem of a request that could not be built. It leaves out the value, which may be a key.
+    pub(super) fn invalid_request() -> Self {
+        let detail = "a setting or a token cannot be part of a request; check them for spaces and line ends";
+        Self::new(CloudErrorKind::Misconfigured, detail)
+    }
+
+    /// Returns the problem that one cause of an error stands for, if that cause is a known one.
+    pub(crate) fn of_cause(cause: &(dyn Error + 'static)) -> Option<Self> {
+        match cause.downcast_ref::<HttpError>() {
+            Some(error) => (error.kind() == HttpErrorKind::InvalidRequest).then(Self::invalid_request),
+            None => cause.downcast_ref::<Self>().cloned(),
+        }
+    }
+
     /// Returns the problem behind an error of `object_store` or of a request.
     pub(crate) fn behind(error: &(dyn Error + 'static)) -> Self {
         let causes = || std::iter::successors(Some(error), |error| (**error).source());
-        let known = causes().find_map(|cause| cause.downcast_ref::<Self>());
-        known.cloned().unwrap_or_else(|| {
+        causes().find_map(Self::of_cause).unwrap_or_else(|| {
             // The outer errors have the URL, which may contain a token.
             let innermost = causes().last().map(ToString::to_string).unwrap_or_default();
             Self::new(CloudErrorKind::Refusing, printable(&innermost))

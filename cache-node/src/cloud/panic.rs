@@ -1,14 +1,14 @@
 //! Turns a panic in the `object_store` crate into an error.
 //!
-//! The crate panics on an invalid URL or header. Settings are validated beforehand, but token files and the responses
-//! of identity services end up in requests too.
+//! The crate may panic on an invalid URL or header. Settings are validated beforehand, but token files and the
+//! responses of identity services end up in requests too.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
 
-use super::{CloudError, CloudErrorKind};
+use super::CloudError;
 
 /// Runs a call of `object_store`.
 pub(crate) async fn catch<T>(call: impl Future<Output = object_store::Result<T>>) -> object_store::Result<T> {
@@ -18,6 +18,5 @@ pub(crate) async fn catch<T>(call: impl Future<Output = object_store::Result<T>>
 
 /// Returns the error for a panic. Its message, which may quote a key, is left out.
 pub(crate) fn error(_payload: Box<dyn Any + Send>) -> object_store::Error {
-    let detail = "a setting or a token cannot be part of a request; check them for spaces and line ends";
-    CloudError::new(CloudErrorKind::Misconfigured, detail).into()
+    CloudError::invalid_request().into()
 }

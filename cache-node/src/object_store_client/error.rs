@@ -206,8 +206,8 @@ impl From<object_store::Error> for BucketError {
         if let Some(known) = causes.iter().find_map(|cause| cause.downcast_ref::<Self>()) {
             return known.clone();
         }
-        if let Some(known) = causes.iter().find_map(|cause| cause.downcast_ref::<CloudError>()) {
-            return known.clone().into();
+        if let Some(known) = causes.iter().find_map(|cause| CloudError::of_cause(*cause)) {
+            return known.into();
         }
         // The outer errors have the URL, which may contain a signature.
         let innermost = causes.last().map(ToString::to_string).unwrap_or_default();
