@@ -220,7 +220,7 @@ mod tests {
             ("403", "Unreadable"),
             ("400", "Unreadable"),
             ("", "Unreadable"),
-            ("no name", "Unreadable"),
+            ("no/name", "Unreadable"),
             ("undecodable", "Unreadable"),
             ("malformed", "Nothing"),
             ("401", "Failed"),
@@ -238,7 +238,7 @@ mod tests {
     #[tokio::test]
     async fn unreadable_objects_are_logged_without_their_content() {
         let log = testkit::Log::start();
-        let secrets = ["good", "malformed", "undecodable", "403", "no name"];
+        let secrets = ["good", "malformed", "undecodable", "403", "no/name"];
         assert_eq!(users(&mut reader(), &secrets).await, ["good"]);
         let text = log.text();
         for name in &secrets[1..] {
@@ -276,7 +276,7 @@ mod tests {
 
     #[tokio::test]
     async fn unreadable_service_account_does_not_affect_others() {
-        for bad in ["403", "404", "500", "", "no name"] {
+        for bad in ["403", "404", "500", "", "no/name"] {
             let mut reader = reader();
             let accounts = [bad, "default", "builder"].map(str::to_owned);
             let found = reader.secrets_of_accounts("n", &accounts).await.unwrap();
