@@ -166,18 +166,20 @@ impl From<UpstreamError> for PullError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn the_code_for_not_found_depends_on_the_requested_object() {
-        assert!(matches!(
+        assert_matches!(
             PullError::NotFound.into_registry_error(RequestedObject::Manifest),
             RegistryError::ManifestUnknown
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             PullError::NotFound.into_registry_error(RequestedObject::Blob),
             RegistryError::BlobUnknown
-        ));
+        );
     }
 
     #[test]

@@ -335,6 +335,8 @@ fn has_timed_out(status: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proto::v1::Placement;
     use testkit::fake_cache_node::FakeCacheNode;
 
@@ -360,7 +362,7 @@ mod tests {
         let cache_nodes = CacheNodes::of_fakes(&[&hangs, &other]);
         let began = tokio::time::Instant::now();
         let error = cache_nodes.refresh(&images(1), false).await.unwrap_err();
-        assert!(matches!(error, CacheNodesError::Call { ordinal: 0, .. }), "{error}");
+        assert_matches!(error, CacheNodesError::Call { ordinal: 0, .. });
         assert_eq!((hangs.refreshed().len(), other.refreshed().len()), (1, 0));
         assert!(began.elapsed() < Duration::from_secs(60));
     }
@@ -412,6 +414,6 @@ mod tests {
         cache_nodes.refresh(&images(1), false).await.unwrap();
         assert_eq!(order(), [1, 2, 0]);
         let error = CacheNodes::of_fakes(&[]).refresh(&images(1), false).await.unwrap_err();
-        assert!(matches!(error, CacheNodesError::NotConnected), "{error}");
+        assert_matches!(error, CacheNodesError::NotConnected);
     }
 }

@@ -392,6 +392,8 @@ fn value(key: &'static str, reason: &'static str) -> ConfigError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const NAMES: &str = "namespace = \"kuik\"\nfullname = \"f\"\n";
@@ -425,7 +427,7 @@ mod tests {
         );
         let config = load(&text).unwrap();
         assert_eq!(config.architectures, Architectures::Listed(vec!["arm64".to_owned()]));
-        assert!(matches!(config.certificates, Certificates::Provided(_)));
+        assert_matches!(config.certificates, Certificates::Provided(_));
         assert_eq!(config.own_image.unwrap().node_port, 30439);
         assert!(config.replace_lost_volumes && !config.restore && config.ignored_namespaces.contains("x"));
     }

@@ -389,6 +389,7 @@ fn whole_seconds(now: Timestamp) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::collections::BTreeSet;
 
     use axum::routing::patch;
@@ -430,7 +431,7 @@ mod tests {
         };
         let reconciler = Reconciler::new(policy, executor, 1, watch::Sender::default().subscribe());
         let (_, done) = reconciler.start(update).await;
-        assert!(matches!(done, Ok(Outcome::Repository(_))), "{done:?}");
+        assert_matches!(done, Ok(Outcome::Repository(_)));
         assert_eq!(node.refreshed().concat().len(), 1000);
     }
 }

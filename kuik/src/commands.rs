@@ -237,6 +237,8 @@ impl Command {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn error_of(arguments: &[&str]) -> String {
@@ -303,10 +305,10 @@ mod tests {
     fn renamed_command_keeps_its_old_name() {
         for name in ["finalize-upgrade", "settle"] {
             let arguments = Arguments::try_parse_from(["kuik", name]).unwrap();
-            assert!(matches!(
+            assert_matches!(
                 arguments.command,
                 Command::Shared(SharedCommand(AdminCommand::FinalizeUpgrade(_)))
-            ));
+            );
         }
     }
 

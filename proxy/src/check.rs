@@ -127,6 +127,8 @@ fn answer(readiness: &Readiness) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use daemon::shutdown::Cause;
 
     use super::*;
@@ -140,10 +142,10 @@ mod tests {
     async fn check_reports_missing_parts_and_a_shutdown() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("proxy.sock");
-        assert!(matches!(checked(&socket).await, Err(CheckError::Unanswered { .. })));
+        assert_matches!(checked(&socket).await, Err(CheckError::Unanswered { .. }));
         // A crash leaves the socket behind.
         drop(UnixListener::bind(&socket).unwrap());
-        assert!(matches!(checked(&socket).await, Err(CheckError::Unanswered { .. })));
+        assert_matches!(checked(&socket).await, Err(CheckError::Unanswered { .. }));
         let shutdown = Shutdown::new();
         let readiness = Readiness::new(&shutdown);
         let gate = readiness.gate("proxy");
@@ -155,6 +157,6 @@ mod tests {
         gate.open();
         checked(&socket).await.unwrap();
         shutdown.begin(Cause::Signal("SIGTERM"));
-        assert!(matches!(checked(&socket).await, Err(CheckError::NotReady { .. })));
+        assert_matches!(checked(&socket).await, Err(CheckError::NotReady { .. }));
     }
 }

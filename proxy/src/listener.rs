@@ -148,6 +148,8 @@ pub(crate) fn serve<R: Registry>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -157,7 +159,7 @@ mod tests {
         let elsewhere: SocketAddr = "[2001:db8::1]:7439".parse().unwrap();
         assert_eq!(bind_all(&[here, elsewhere], true).unwrap().len(), 1);
         let refused = bind_all(&[elsewhere, here], true).unwrap_err();
-        assert!(matches!(refused, ListenError::Refused { address, .. } if address == elsewhere));
+        assert_matches!(refused, ListenError::Refused { address, .. } if address == elsewhere);
     }
 
     #[tokio::test]
@@ -166,15 +168,9 @@ mod tests {
         let first = BoundSocket::bind(any, true).unwrap().listen().unwrap();
         let address = first.local_addr().unwrap();
         BoundSocket::bind(address, true).unwrap().listen().unwrap();
-        assert!(matches!(
-            BoundSocket::bind(address, false),
-            Err(ListenError::InUse { .. })
-        ));
+        assert_matches!(BoundSocket::bind(address, false), Err(ListenError::InUse { .. }));
         let alone = BoundSocket::bind(any, false).unwrap().listen().unwrap();
         let address = alone.local_addr().unwrap();
-        assert!(matches!(
-            BoundSocket::bind(address, true),
-            Err(ListenError::InUse { .. })
-        ));
+        assert_matches!(BoundSocket::bind(address, true), Err(ListenError::InUse { .. }));
     }
 }

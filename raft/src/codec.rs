@@ -211,6 +211,8 @@ pub(crate) fn stored_membership_from_wire(stored: pb::StoredMembership) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -245,10 +247,7 @@ mod tests {
     #[test]
     fn an_entry_under_another_key_fails_the_checksum() {
         let value = entry_to_disk(&command(5, vec![1]));
-        assert!(matches!(
-            entry_from_disk(6, value),
-            Err(CodecError::Checksum { index: 6 })
-        ));
+        assert_matches!(entry_from_disk(6, value), Err(CodecError::Checksum { index: 6 }));
     }
 
     #[test]

@@ -243,6 +243,8 @@ pub(crate) fn answer(uid: &str, patch: &Patch) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
@@ -276,11 +278,8 @@ mod tests {
             .pod_request
             .map(|request| request.operation)
         };
-        assert!(matches!(of("UPDATE", ""), Some(Operation::Update { .. })));
-        assert!(matches!(
-            of("UPDATE", "ephemeralcontainers"),
-            Some(Operation::Ephemeral { .. })
-        ));
+        assert_matches!(of("UPDATE", ""), Some(Operation::Update { .. }));
+        assert_matches!(of("UPDATE", "ephemeralcontainers"), Some(Operation::Ephemeral { .. }));
         assert!(of("UPDATE", "status").is_none() && of("DELETE", "").is_none());
     }
 
@@ -294,15 +293,15 @@ mod tests {
 
     #[test]
     fn invalid_reviews_are_refused() {
-        assert!(matches!(Review::parse(b"{"), Err(ReviewError::Json(_))));
-        assert!(matches!(
+        assert_matches!(Review::parse(b"{"), Err(ReviewError::Json(_)));
+        assert_matches!(
             review(|review| review["kind"] = json!("Pod")),
             Err(ReviewError::Kind { .. })
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             review(|review| review["request"] = json!(null)),
             Err(ReviewError::NoRequest)
-        ));
+        );
     }
 
     #[test]

@@ -110,6 +110,8 @@ impl std::fmt::Debug for Login {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn key(byte: u8) -> EncryptionKey {
@@ -167,6 +169,6 @@ mod tests {
             username: "<token>".into(),
             password: "t".into(),
         };
-        assert!(matches!(token.credential(), Credential::IdentityToken(token) if token == "t"));
+        assert_matches!(token.credential(), Credential::IdentityToken(token) if token == "t");
     }
 }

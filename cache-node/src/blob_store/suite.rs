@@ -1,5 +1,7 @@
 //! Tests that every [`BlobStore`] must pass. An adapter's tests call [`run`] with a harness that can corrupt its data.
 
+use std::assert_matches;
+
 use meta::Gen;
 use std::ops::Range;
 use std::sync::Arc;
@@ -99,7 +101,7 @@ async fn blobs_are_visible_only_when_committed(harness: &impl Harness) {
         let mut writer = store.begin_write(&key, None).await.unwrap();
         writer.append(vec![content.clone()]).await.unwrap();
         assert_eq!(store.stat(&key).await.unwrap(), None, "visible before commit");
-        assert!(matches!(store.open(&key).await.err(), Some(ReadError::NotFound(_))));
+        assert_matches!(store.open(&key).await.err(), Some(ReadError::NotFound(_)));
         let verified = writer.verify().unwrap();
         assert_eq!(store.find(&key.digest).await.unwrap(), None, "visible before commit");
 
@@ -131,7 +133,7 @@ async fn blob_with_wrong_digest_is_removed(mut harness: impl Harness) {
 async fn unknown_digest_algorithms_are_refused(harness: &impl Harness) {
     let key = key("blake3:abcdef".parse().unwrap(), 1);
     let refused = harness.store().begin_write(&key, None).await.err().unwrap();
-    assert!(matches!(refused, WriteError::Unsupported(_)), "{refused}");
+    assert_matches!(refused, WriteError::Unsupported(_));
 }
 
 async fn any_range_can_be_read(harness: &impl Harness) {
@@ -153,7 +155,7 @@ async fn any_range_can_be_read(harness: &impl Harness) {
         assert!(got == expected, "range {range:?}");
     }
     let beyond = get(&*store, &key, 5..size + 1).await.unwrap_err();
-    assert!(matches!(beyond, ReadError::OutOfRange { .. }), "{beyond}");
+    assert_matches!(beyond, ReadError::OutOfRange { .. });
 }
 
 async fn unfinished_blobs_can_be_read(harness: &impl Harness) {
@@ -283,9 +285,9 @@ async fn corrupt_data_is_never_returned(harness: &impl Harness) {
     // Not even a correct byte of the same chunk is returned.
     let reader = store.open(&key).await.unwrap();
     let corrupt = reader.read(CHUNK_BYTES + 100..CHUNK_BYTES + 101).next().await.unwrap();
-    assert!(matches!(corrupt, Err(ReadError::Corrupt { .. })), "{corrupt:?}");
+    assert_matches!(corrupt, Err(ReadError::Corrupt { .. }));
     assert_eq!(store.find(&key.digest).await.unwrap(), None, "quarantined");
-    assert!(matches!(store.open(&key).await.err(), Some(ReadError::NotFound(_))));
+    assert_matches!(store.open(&key).await.err(), Some(ReadError::NotFound(_)));
 }
 
 async fn token_changes_when_a_copy_is_gone(harness: &impl Harness) {
@@ -339,7 +341,7 @@ async fn corrupt_checksums_are_detected(mut harness: impl Harness) {
     harness.flip_sums(&key);
     harness.reopen(None).await;
     let corrupt = get(&*harness.store(), &key, 0..1).await.unwrap_err();
-    assert!(matches!(corrupt, ReadError::Corrupt { .. }), "{corrupt}");
+    assert_matches!(corrupt, ReadError::Corrupt { .. });
     assert_eq!(harness.store().find(&key.digest).await.unwrap(), None, "quarantined");
 }
 
@@ -379,21 +381,19 @@ async fn full_store_refuses_blobs_and_removes_partial_ones(mut harness: impl Har
         .await
         .err()
         .unwrap();
-    assert!(
-        matches!(
-            refused,
-            WriteError::NoSpace {
-                free_bytes: CHUNK_BYTES,
-                ..
-            }
-        ),
+    assert_matches!(
+        refused,
+        WriteError::NoSpace {
+            free_bytes: CHUNK_BYTES,
+            ..
+        },
         "{refused}"
     );
     let mut writer = store.begin_write(&key_of(&large, 2), None).await.unwrap();
     let partial = writer.partial();
     writer.append(vec![large.slice(..CHUNK)]).await.unwrap();
     let full = writer.append(vec![large.slice(CHUNK..)]).await.unwrap_err();
-    assert!(matches!(full, WriteError::NoSpace { .. }), "{full}");
+    assert_matches!(full, WriteError::NoSpace { .. });
     assert_eq!(
         writer.into_verifier().finish(),
         Ok(()),

@@ -87,6 +87,8 @@ fn without_outdated(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use meta::{Candidate, CommitBlob, ManifestContent, MarkLost, PutManifest, SetVisibility};
 
@@ -187,7 +189,7 @@ mod tests {
             _pending: None,
         };
         let left = without_outdated(queued_again, &mut replayed, |_, _| record.clone());
-        assert!(matches!(left, Some(Command::PutManifest(left)) if left.candidate_of.is_none()));
+        assert_matches!(left, Some(Command::PutManifest(left)) if left.candidate_of.is_none());
         // Another node has newer information.
         record = record.map(|record| TagRecord {
             serving: Some(Digest::sha256(b"from another node")),
@@ -199,6 +201,6 @@ mod tests {
             _pending: None,
         };
         let left = without_outdated(proposal, &mut replayed, |_, _| record.clone());
-        assert!(matches!(left, Some(Command::PutManifest(left)) if left.candidate_of.is_none()));
+        assert_matches!(left, Some(Command::PutManifest(left)) if left.candidate_of.is_none());
     }
 }

@@ -1,6 +1,7 @@
 //! Three nodes with TLS that enforce access: private images are cached, served to the nodes with access, and refused to
 //! others. Their password does not appear in any response, log or file.
 
+use std::assert_matches;
 use std::io::Write;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -152,7 +153,7 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
     let header = authorization.authorization.expect("the registry requires one");
     assert!(header.starts_with("Bearer ") && authorization.seconds > 0 && authorization.seconds <= 300);
     let refused = other.get_document(&cluster.url(1), &path, 65_536, SOON).await;
-    assert!(matches!(refused, Err(UpstreamError::Denied { .. })));
+    assert_matches!(refused, Err(UpstreamError::Denied { .. }));
 
     // The source is down: the same proxies get a stale response, others still nothing.
     source.stop().await;

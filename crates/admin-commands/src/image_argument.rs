@@ -103,6 +103,8 @@ fn of_url(host: &str, path: &str) -> Result<ImageArgument, ArgumentError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -153,7 +155,7 @@ mod tests {
             short.parse::<ImageArgument>().unwrap(),
             ImageArgument::ShortDigest(short.to_owned())
         );
-        assert!(matches!("cafe".parse::<ImageArgument>(), Ok(ImageArgument::Image(_))));
+        assert_matches!("cafe".parse::<ImageArgument>(), Ok(ImageArgument::Image(_)));
     }
 
     #[test]

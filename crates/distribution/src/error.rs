@@ -196,12 +196,14 @@ impl From<io::Error> for RegistryError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn a_registry_error_inside_an_io_error_is_returned_unchanged() {
         let err = io::Error::other(RegistryError::Denied { why: "no".to_owned() });
-        assert!(matches!(RegistryError::from(err), RegistryError::Denied { .. }));
+        assert_matches!(RegistryError::from(err), RegistryError::Denied { .. });
     }
 
     #[test]

@@ -243,6 +243,8 @@ fn query_value(query: Option<&str>, name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -310,11 +312,8 @@ mod tests {
         assert_eq!(host("/v2/library/nginx/manifests/1?ns=docker.io"), "docker.io");
         assert_eq!(host("/v2/a/manifests/1?ns=quay.io:443"), "quay.io:443");
         assert_eq!(host("/v2/a/manifests/1?ns=quay.io%3A443"), "quay.io:443");
-        assert!(matches!(
-            parse("/v2/a/manifests/1?ns=a%20b"),
-            Err(EndpointError::Name(_))
-        ));
-        assert!(matches!(parse("/v2/a/manifests/1?ns="), Err(EndpointError::Name(_))));
+        assert_matches!(parse("/v2/a/manifests/1?ns=a%20b"), Err(EndpointError::Name(_)));
+        assert_matches!(parse("/v2/a/manifests/1?ns="), Err(EndpointError::Name(_)));
     }
 
     #[test]
@@ -328,10 +327,7 @@ mod tests {
                 last: Some("b".parse().unwrap())
             }
         );
-        assert!(matches!(
-            parse("/v2/a/tags/list?n=x"),
-            Err(EndpointError::Query { name: "n" })
-        ));
+        assert_matches!(parse("/v2/a/tags/list?n=x"), Err(EndpointError::Query { name: "n" }));
         let digest = Digest::sha256(b"x");
         let referrers = parse(&format!("/v2/a/referrers/{digest}?artifactType=a%2Fb%2Bc"))
             .unwrap()
@@ -349,14 +345,11 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_part() {
-        assert!(matches!(parse("/v2/a/blobs/sha256:bad"), Err(EndpointError::Digest(_))));
-        assert!(matches!(
-            parse("/v2/a/manifests/sha256:bad"),
-            Err(EndpointError::Reference(_))
-        ));
-        assert!(matches!(parse("/v2/A/manifests/x"), Err(EndpointError::Name(_))));
+        assert_matches!(parse("/v2/a/blobs/sha256:bad"), Err(EndpointError::Digest(_)));
+        assert_matches!(parse("/v2/a/manifests/sha256:bad"), Err(EndpointError::Reference(_)));
+        assert_matches!(parse("/v2/A/manifests/x"), Err(EndpointError::Name(_)));
         for unknown in ["/", "/v1/", "/v2x", "/v2/a", "/v2/a/b", "/v2/_catalog"] {
-            assert!(matches!(parse(unknown), Err(EndpointError::Unknown(_))), "{unknown}");
+            assert_matches!(parse(unknown), Err(EndpointError::Unknown(_)), "{unknown}");
         }
     }
 

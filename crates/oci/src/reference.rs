@@ -247,6 +247,8 @@ impl fmt::Display for ImageReference {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -293,10 +295,10 @@ mod tests {
 
     #[test]
     fn a_malformed_digest_is_not_a_tag() {
-        assert!(matches!(
+        assert_matches!(
             "sha256:bad".parse::<ManifestReference>(),
             Err(ReferenceError::Digest { .. })
-        ));
+        );
     }
 
     #[test]

@@ -142,6 +142,7 @@ fn error_text(status: StatusCode, body: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::collections::BTreeMap;
 
     use daemon::admin::{Admin, AdminError};
@@ -194,15 +195,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let started = tokio::time::Instant::now();
-        assert!(matches!(
-            ask::<()>(address, "/status").await,
-            Err(RequestError::Unreachable(_))
-        ));
+        assert_matches!(ask::<()>(address, "/status").await, Err(RequestError::Unreachable(_)));
         assert!(started.elapsed() < ASK_TIMEOUT * 2);
         drop(listener);
-        assert!(matches!(
-            ask::<()>(address, "/status").await,
-            Err(RequestError::Unreachable(_))
-        ));
+        assert_matches!(ask::<()>(address, "/status").await, Err(RequestError::Unreachable(_)));
     }
 }

@@ -250,6 +250,8 @@ impl From<Freshness> for String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn policies(json: &str) -> Result<FreshnessPolicies, serde_json::Error> {
@@ -373,11 +375,8 @@ mod tests {
             {"pattern": "ghcr.io/team/*", "policy": "never"}]}"#;
         let lenient: LenientPolicies = serde_json::from_str(text).unwrap();
         let hint = r#""ghcr.io/team" is one repository: write "ghcr.io/team/*" for those below it"#;
-        assert!(
-            matches!(&*lenient.hints, [told] if told.starts_with(hint)),
-            "{:?}",
-            lenient.hints
-        );
+        assert_matches!(&*lenient.hints, [told] if told.starts_with(hint), "{:?}",
+            lenient.hints);
         assert!(lenient.warnings.is_empty());
     }
 

@@ -309,6 +309,7 @@ fn failed(action: &'static str, path: &Path, source: io::Error) -> BackupError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::os::unix::fs::PermissionsExt;
 
     use meta::{ClusterId, ClusterRecord, NodeId, RepositoryId, StorageId};
@@ -427,6 +428,6 @@ mod tests {
         fs::write(file.path(), &bytes).unwrap();
         assert_eq!(verify(file.path()).unwrap().n_records, 0);
         fs::write(file.path(), &bytes[..bytes.len() - 1]).unwrap();
-        assert!(matches!(verify(file.path()), Err(BackupError::Incomplete(_))));
+        assert_matches!(verify(file.path()), Err(BackupError::Incomplete(_)));
     }
 }

@@ -228,6 +228,8 @@ fn corrupt(path: &Path, reason: impl Into<String>) -> ClusterError {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// A cluster whose addresses are distinct; nothing listens on them.
@@ -292,7 +294,7 @@ pub(crate) mod tests {
         let refused = cluster.check_member(&data, "node-0", "c2").unwrap_err().to_string();
         assert!(refused.starts_with("node-0 has data of cluster c2"), "{refused}");
         std::fs::create_dir(data.node_data("node-0")).unwrap();
-        assert!(matches!(Cluster::load(&data), Err(ClusterError::Foreign { .. })));
+        assert_matches!(Cluster::load(&data), Err(ClusterError::Foreign { .. }));
     }
 
     #[test]
@@ -300,12 +302,9 @@ pub(crate) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = data_in(&dir);
         std::fs::write(data.cluster_file(), "format = 2\nshape = 'new'\n").unwrap();
-        assert!(matches!(
-            Cluster::load(&data),
-            Err(ClusterError::Format { found: 2, .. })
-        ));
+        assert_matches!(Cluster::load(&data), Err(ClusterError::Format { found: 2, .. }));
         std::fs::write(data.cluster_file(), "format = 1\n").unwrap();
-        assert!(matches!(Cluster::load(&data), Err(ClusterError::Corrupt { .. })));
+        assert_matches!(Cluster::load(&data), Err(ClusterError::Corrupt { .. }));
     }
 
     #[test]

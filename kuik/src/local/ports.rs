@@ -223,6 +223,7 @@ fn in_use(address: SocketAddr) -> PortError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::collections::BTreeSet;
 
     use testkit::PortRange;
@@ -313,6 +314,6 @@ mod tests {
     #[test]
     fn non_loopback_address_is_refused() {
         let error = plan("0.0.0.0:0".parse().unwrap(), 1..=1, 1, None).unwrap_err();
-        assert!(matches!(error, PortError::NotLoopback { .. }));
+        assert_matches!(error, PortError::NotLoopback { .. });
     }
 }

@@ -257,6 +257,8 @@ fn progress(staying: &[NodeStatus]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use testkit::node_status;
 
     use super::*;
@@ -308,15 +310,12 @@ mod tests {
         let nodes = [0, 1, 2].map(node);
         assert!(check_free_space(&nodes, 2).is_ok());
         let refused = check_free_space(&nodes, 1);
-        assert!(
-            matches!(
-                refused,
-                Err(DecommissionError::NoSpace {
-                    needed: 240,
-                    available: 170
-                })
-            ),
-            "{refused:?}"
+        assert_matches!(
+            refused,
+            Err(DecommissionError::NoSpace {
+                needed: 240,
+                available: 170
+            })
         );
     }
 

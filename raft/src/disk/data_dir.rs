@@ -223,6 +223,8 @@ impl IdentityStore for DataDir {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use meta::{ClusterId, JoinNonce, NodeId};
 
     use super::*;
@@ -242,7 +244,7 @@ mod tests {
             }),
         };
         directory.store(&identity).unwrap();
-        assert!(matches!(DataDir::open(temp.path()), Err(DataDirError::InUse { .. })));
+        assert_matches!(DataDir::open(temp.path()), Err(DataDirError::InUse { .. }));
         drop(directory);
         assert_eq!(DataDir::open(temp.path()).unwrap().load().unwrap(), Some(identity));
     }

@@ -185,6 +185,8 @@ fn join(peers: &PeerStates) -> Result<Option<Plan>, FormationError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use meta::Addresses;
 
     use super::*;
@@ -243,10 +245,7 @@ mod tests {
     #[test]
     fn an_unresponsive_or_misplaced_peer_prevents_the_bootstrap() {
         for states in [[EMPTY_1, None], [EMPTY_1, EMPTY_1]] {
-            assert!(matches!(
-                plan(&config(0), None, &peers(states)).unwrap(),
-                Plan::Wait { .. }
-            ));
+            assert_matches!(plan(&config(0), None, &peers(states)).unwrap(), Plan::Wait { .. });
         }
     }
 
@@ -277,18 +276,18 @@ mod tests {
 
     #[test]
     fn only_node_0_bootstraps_and_only_if_allowed() {
-        assert!(matches!(
+        assert_matches!(
             plan(&config(1), None, &peers([EMPTY_1, EMPTY_2])).unwrap(),
             Plan::Wait { .. }
-        ));
+        );
         let forbidden = Config {
             allow_genesis: false,
             ..config(0)
         };
-        assert!(matches!(
+        assert_matches!(
             plan(&forbidden, None, &peers([EMPTY_1, EMPTY_2])).unwrap(),
             Plan::Wait { .. }
-        ));
+        );
     }
 
     #[test]
@@ -303,7 +302,7 @@ mod tests {
     #[test]
     fn two_clusters_among_the_peers_are_an_error() {
         let result = plan(&config(0), None, &peers([member(7), member(8)]));
-        assert!(matches!(result, Err(FormationError::SplitPeers { .. })));
+        assert_matches!(result, Err(FormationError::SplitPeers { .. }));
     }
 
     #[test]
@@ -315,7 +314,7 @@ mod tests {
             assert_eq!((cluster, through.len()), (ClusterId::new(8), 1));
         }
         let unrelated = plan(&config(0), None, &peers([in_epoch(7, 1), in_epoch(8, 2)]));
-        assert!(matches!(unrelated, Err(FormationError::SplitPeers { .. })));
+        assert_matches!(unrelated, Err(FormationError::SplitPeers { .. }));
     }
 
     #[test]
@@ -328,12 +327,9 @@ mod tests {
             ..starting
         }));
         let join = plan(&config(0), None, &peers([starting, member(7)])).unwrap();
-        assert!(matches!(join, Plan::Join { cluster, .. } if cluster == ClusterId::new(7)));
+        assert_matches!(join, Plan::Join { cluster, .. } if cluster == ClusterId::new(7));
         let alone = plan(&config(0), None, &peers([EMPTY_1, starting])).unwrap();
-        assert!(
-            matches!(alone, Plan::Wait { .. }),
-            "no cluster is bootstrapped beside it: {alone:?}"
-        );
+        assert_matches!(alone, Plan::Wait { .. }, "no cluster is bootstrapped beside it");
     }
 
     #[test]
@@ -360,6 +356,6 @@ mod tests {
         };
         let later = Some(PeerState::Member(PeerMember { leads: false, ..later }));
         let join = plan(&config(0), None, &peers([later, in_epoch(7, 1)])).unwrap();
-        assert!(matches!(join, Plan::Join { cluster, .. } if cluster == ClusterId::new(7)));
+        assert_matches!(join, Plan::Join { cluster, .. } if cluster == ClusterId::new(7));
     }
 }

@@ -135,6 +135,8 @@ pub(super) fn lost(node: &Survivor<'_>, peers: &PeerStates) -> Lost {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use meta::StorageId;
 
     use super::super::plan::PeerMember;
@@ -348,7 +350,7 @@ mod tests {
         };
         let leads = Some(PeerState::Member(PeerMember { leads: true, ..peer }));
         let refused = check(&survivor(), &peers(&[EMPTY, leads])).unwrap_err();
-        assert!(matches!(refused, Hold::NotNeeded(reason) if reason.contains("leads")));
+        assert_matches!(refused, Hold::NotNeeded(reason) if reason.contains("leads"));
     }
 
     #[test]
@@ -375,10 +377,11 @@ mod tests {
             let theirs = ClusterId::new(100 + u128::from(number));
             assert_eq!(check(in_epoch(number, true)), Ok(WayOut::Join(theirs)));
         }
-        assert!(
-            matches!(check(in_epoch(4, false)), Ok(WayOut::Continue(_))),
+        assert_matches!(
+            check(in_epoch(4, false)),
+            Ok(WayOut::Continue(_)),
             "its disk is out of date"
         );
-        assert!(matches!(check(in_epoch(6, false)), Err(Hold::NotThisNode(_))));
+        assert_matches!(check(in_epoch(6, false)), Err(Hold::NotThisNode(_)));
     }
 }

@@ -1,5 +1,6 @@
 //! Leadership and writes when disks are full or hang.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use raft::{LogRoom, MetaHandle, WriteError};
@@ -91,7 +92,7 @@ async fn writes_are_refused_immediately_if_every_disk_is_full_and_reads_work() {
         let refused = tokio::time::timeout(Duration::from_secs(20), write(node.handle()))
             .await
             .unwrap();
-        assert!(matches!(refused, Err(WriteError::NoRoom)), "{refused:?}");
+        assert_matches!(refused, Err(WriteError::NoRoom));
         assert_eq!(layout_version(node.handle()), version);
     }
 

@@ -1,5 +1,7 @@
 //! Nodes whose disk does not contain what they acknowledged, or another state than the others have.
 
+use std::assert_matches;
+
 use meta::{Family, Mutation};
 use proto::v1 as pb;
 use proto::v1::append_response::Result as Appended;
@@ -100,9 +102,9 @@ async fn a_node_reports_no_missing_entry_before_its_first_heartbeat() {
 
     client.append(append(vec![entry.clone()])).await.unwrap_err();
     let heartbeat = client.append(append(Vec::new())).await.unwrap().into_inner();
-    assert!(matches!(heartbeat.result, Some(Appended::Success(_))), "{heartbeat:?}");
+    assert_matches!(heartbeat.result, Some(Appended::Success(_)), "{heartbeat:?}");
     let conflict = client.append(append(vec![entry])).await.unwrap().into_inner();
-    assert!(matches!(conflict.result, Some(Appended::Conflict(_))), "{conflict:?}");
+    assert_matches!(conflict.result, Some(Appended::Conflict(_)), "{conflict:?}");
 }
 
 async fn lose_a_change(on_the_leader: bool) {
@@ -196,7 +198,7 @@ mod on_disk {
         nodes[lost].kill().await;
         corrupt_log(&nodes[lost]);
         let again = open_error(&nodes[lost]).await;
-        assert!(matches!(again, OpenError::CorruptLog(_)), "{again:?}");
+        assert_matches!(again, OpenError::CorruptLog(_));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,7 +214,7 @@ mod on_disk {
 
         let error = open_error(&nodes[1]).await;
 
-        assert!(matches!(error, OpenError::CorruptLog(_)), "{error:?}");
+        assert_matches!(error, OpenError::CorruptLog(_));
         let after = std::fs::read(directory(&nodes[1]).join("identity.json")).unwrap();
         assert_eq!(before, after);
     }

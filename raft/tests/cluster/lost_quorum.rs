@@ -1,5 +1,6 @@
 //! Clusters that lose most of their disks at once, and continue with the state of a survivor.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use meta::view;
@@ -177,8 +178,8 @@ async fn cluster_without_a_dead_machine_continues_when_a_person_says_so() {
     start_all(&mut nodes).await;
     let version = write_layout(nodes[0].handle()).await;
     assert_same_state(&nodes).await;
-    assert!(matches!(recover(&nodes[0], &[]).await, Verdict::NotNeeded(_)));
-    assert!(matches!(recover(&nodes[0], &["1", "2"]).await, Verdict::NotNeeded(_)));
+    assert_matches!(recover(&nodes[0], &[]).await, Verdict::NotNeeded(_));
+    assert_matches!(recover(&nodes[0], &["1", "2"]).await, Verdict::NotNeeded(_));
     nodes[2].kill().await;
     lose_disks(&mut nodes, &[1]).await;
 
@@ -270,7 +271,7 @@ async fn nodes_with_disks_of_the_last_epoch_join_the_next_one() {
         unreachable!("made on disk");
     };
     let before = raft::DataDir::open(directory.path()).unwrap().load().unwrap();
-    assert!(matches!(before, Some(Identity { member: Some(member), .. }) if member.cluster != cluster));
+    assert_matches!(before, Some(Identity { member: Some(member), .. }) if member.cluster != cluster);
     nodes[2].disk = returning.clone();
     nodes[2].start().await.unwrap_err();
     assert!(ends(&nodes[2]).await.contains("was recovered as"));

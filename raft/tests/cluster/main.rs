@@ -19,6 +19,8 @@ mod partition;
 mod replaced_disk;
 mod timing;
 
+use std::assert_matches;
+
 use harness::{Disk, assert_same_state, layout_version, leader, nodes, short_log, start_all, write_layout};
 use proto::v1 as pb;
 use proto::v1::raft_client::RaftClient;
@@ -85,10 +87,7 @@ async fn without_a_quorum_local_reads_work_and_writes_time_out() {
     let command = meta::Command::SetFeatureLevel(meta::SetFeatureLevel {
         level: meta::FeatureLevel::SUPPORTED,
     });
-    assert!(matches!(
-        nodes[0].handle().write(command).await,
-        Err(WriteError::TimedOut)
-    ));
+    assert_matches!(nodes[0].handle().write(command).await, Err(WriteError::TimedOut));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -244,7 +243,7 @@ async fn a_node_with_data_of_another_cluster_does_not_start() {
 
     let result = other[0].start().await;
 
-    assert!(matches!(result, Err(FormationError::OtherCluster { .. })), "{result:?}");
+    assert_matches!(result, Err(FormationError::OtherCluster { .. }));
 }
 
 #[cfg(feature = "rocksdb")]

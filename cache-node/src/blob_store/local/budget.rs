@@ -178,6 +178,8 @@ impl Drop for Reservation {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::blob_store::disk::fullness::Volume;
 
@@ -199,7 +201,7 @@ mod tests {
         let budget = budget(None, free / 2, &Usage::default());
         let first = budget.reserve(dir.path(), free / 3).unwrap();
         let second = budget.reserve(dir.path(), free / 3);
-        assert!(matches!(second, Err(WriteError::NoSpace { .. })), "{second:?}");
+        assert_matches!(second, Err(WriteError::NoSpace { .. }));
         assert!(budget.space(dir.path()).unwrap().free_bytes < free / 3);
         drop(first);
         budget.reserve(dir.path(), free / 3).unwrap();
@@ -236,7 +238,7 @@ mod tests {
         };
         let budget = Arc::new(Budget::new(&options, 0));
         let refused = budget.reserve(dir.path(), 6 * MIB);
-        assert!(matches!(refused, Err(WriteError::NoSpace { free_bytes, .. }) if free_bytes == 5 * MIB));
+        assert_matches!(refused, Err(WriteError::NoSpace { free_bytes, .. }) if free_bytes == 5 * MIB);
         let mut committed = budget.reserve(dir.path(), 3 * MIB).unwrap();
         committed.wrote(3 * MIB);
         committed.commit(3 * MIB);

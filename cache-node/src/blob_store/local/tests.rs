@@ -1,5 +1,6 @@
 //! The common test suite, and tests of what only a store of files does.
 
+use std::assert_matches;
 use std::fs;
 use std::path::PathBuf;
 
@@ -114,7 +115,7 @@ async fn truncated_and_missing_files_are_corrupt() {
     fs::remove_file(layout.data(&missing)).unwrap();
     for key in [&truncated, &missing] {
         let error = harness.store.open(key).await.err().unwrap();
-        assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
+        assert_matches!(error, ReadError::Corrupt { .. });
         let changed = harness.store.take_changed_replicas();
         assert_eq!(changed, Some([key.digest.clone()].into()), "it is replaced at once");
     }
@@ -142,7 +143,7 @@ async fn check_finds_a_deleted_file_that_a_reader_has_open() {
     fs::remove_file(harness.store.shared.layout.data(&key)).unwrap();
     harness.store.open(&key).await.unwrap();
     let error = harness.store.open_to_check(&key).await.err().unwrap();
-    assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
+    assert_matches!(error, ReadError::Corrupt { .. });
     assert_eq!(harness.store.n_quarantined(), 1);
     assert_eq!(harness.store.find(&key.digest).await.unwrap(), None);
     drop(open_before);
@@ -202,12 +203,9 @@ async fn readers_of_a_blob_share_a_descriptor_and_open_blobs_are_limited() {
     }
     let first = store.open(&key_of(&one, 1)).await.unwrap();
     let second = store.open(&key_of(&one, 1)).await.unwrap();
-    assert!(matches!(
-        store.open(&key_of(&two, 1)).await.err(),
-        Some(ReadError::Busy)
-    ));
+    assert_matches!(store.open(&key_of(&two, 1)).await.err(), Some(ReadError::Busy));
     let refused = store.begin_write(&key_of(&two, 2), None).await.err();
-    assert!(matches!(refused, Some(WriteError::Busy)), "{refused:?}");
+    assert_matches!(refused, Some(WriteError::Busy));
     drop((first, second));
     store.open(&key_of(&two, 1)).await.unwrap();
 }
@@ -262,7 +260,7 @@ async fn later_reader_of_a_chunk_in_parts_gets_no_byte_that_has_changed_since() 
     assert!(first.concat() == bytes);
     harness.flip_data(&key, CHUNK_BYTES / 2);
     let later = reader.read(CHUNK_BYTES / 2..CHUNK_BYTES).try_next().await;
-    assert!(matches!(later, Err(ReadError::Corrupt { .. })));
+    assert_matches!(later, Err(ReadError::Corrupt { .. }));
 }
 
 #[tokio::test]
@@ -284,7 +282,7 @@ async fn wrong_byte_is_not_returned_if_a_chunk_is_read_in_parts() {
                 Err(error) => break error,
             }
         };
-        assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
+        assert_matches!(error, ReadError::Corrupt { .. });
         let n_right = if flips_after_first_part { bytes.len() / 2 } else { 0 };
         assert!(received == bytes[..n_right]);
     }

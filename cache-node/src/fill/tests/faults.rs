@@ -1,5 +1,7 @@
 //! Sources that fail, hang, send wrong data or refuse.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -41,7 +43,7 @@ async fn corrupt_byte_ends_all_readers_early_and_nothing_is_stored() {
         })
         .collect();
     for (got, error) in join_all(readers.into_iter().map(|reader| read_until_error(reader.read(0, None)))).await {
-        assert!(matches!(error, PullError::Corrupt(_)), "{error}");
+        assert_matches!(error, PullError::Corrupt(_));
         assert!(got.len() as u64 <= content.len() as u64 - TAIL_BYTES);
     }
     kit.settled().await;
@@ -83,7 +85,7 @@ async fn source_with_a_different_length_is_not_used() {
         .unwrap();
     assert!(read_all(reader.read(0, None)).await.unwrap() == content);
     let error = &kit.failures()[0].error;
-    assert!(matches!(error, PullError::Corrupt(_)), "{error}");
+    assert_matches!(error, PullError::Corrupt(_));
     assert_eq!(kit.failures()[0].received_bytes, 0);
 }
 
@@ -133,7 +135,7 @@ async fn source_without_progress_times_out() {
         let reader = kit.attach(&content, [stuck]).unwrap();
         let (got, error) = read_until_error(reader.read(0, None)).await;
         assert!(got == content[..begins_with]);
-        assert!(matches!(error, PullError::Timeout(_)), "{error}");
+        assert_matches!(error, PullError::Timeout(_));
         assert_eq!(started.elapsed(), limit);
     }
 }

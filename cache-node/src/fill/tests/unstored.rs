@@ -1,5 +1,7 @@
 //! Fills on a node with a full disk.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -28,7 +30,7 @@ async fn corrupt_byte_is_detected_without_a_disk() {
     flipped[5] ^= 1;
     let reader = kit.attach(&content, [Script::of(&flipped.into()).rest()]).unwrap();
     let (got, error) = read_until_error(reader.read(0, None)).await;
-    assert!(matches!(error, PullError::Corrupt(_)), "{error}");
+    assert_matches!(error, PullError::Corrupt(_));
     assert!(got.len() as u64 <= content.len() as u64 - TAIL_BYTES);
 }
 

@@ -66,6 +66,8 @@ pub(super) fn next_command(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use meta::{Addresses, JoinNonce};
 
     use super::*;
@@ -166,7 +168,7 @@ mod tests {
     fn node_that_left_does_not_hold_up_the_level() {
         let nodes = nodes(&[("a", 2), ("b", 1)]);
         let next = |left: u64| next_command(FeatureLevel::new(2), &nodes, |id| id.get() == left, |_| None);
-        assert!(matches!(next(2), Ok(Command::RegisterNode(_))));
+        assert_matches!(next(2), Ok(Command::RegisterNode(_)));
         assert!(next(1).is_err());
     }
 }

@@ -227,6 +227,8 @@ fn count_read(piece: &Bytes) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use oci::Digest;
     use upstream::RawUpstreamConfig;
 
@@ -274,7 +276,7 @@ mod tests {
 
         let read: Vec<_> = download.into_stream().map_err(|problem| problem.kind).collect().await;
 
-        assert!(matches!(read[..], [Ok(_), Ok(_), Ok(_), Err(ErrorKind::Slow)]));
+        assert_matches!(read[..], [Ok(_), Ok(_), Ok(_), Err(ErrorKind::Slow)]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -286,6 +288,6 @@ mod tests {
 
         assert!(began_at.elapsed() < Duration::from_secs(3) && !source.is_promising());
         let last = source.as_last_resort(&PullError::NotFound).unwrap();
-        assert!(matches!(last.open(0).await, Err(PullError::NotFound)));
+        assert_matches!(last.open(0).await.err(), Some(PullError::NotFound));
     }
 }

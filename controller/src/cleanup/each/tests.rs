@@ -1,5 +1,6 @@
 //! Runs against a fake API server: a few routes in this process.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -93,7 +94,7 @@ async fn expired_list_is_restarted() {
 #[tokio::test(start_paused = true)]
 async fn list_that_always_expires_fails_in_the_end() {
     let (_, listed) = results(&pages(LISTS_MAX)).await;
-    assert!(matches!(listed, Err(CleanupError::Api(kube::Error::Api(status))) if status.code == 410));
+    assert_matches!(listed, Err(CleanupError::Api(kube::Error::Api(status))) if status.code == 410);
 }
 
 /// One object that someone changes after each of the first `changes` reads. It accepts only patches of its current

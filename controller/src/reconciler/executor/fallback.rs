@@ -92,6 +92,8 @@ fn reason(original: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proto::pod::ImageField;
 
     use super::*;
@@ -142,6 +144,6 @@ mod tests {
         });
         assert_eq!(fallback_patch(&both), expected);
         let declined = keep_rewritten(&mut fallback(&["ignored"]), &answer);
-        assert!(matches!(declined, Err(ActionError::Declined)));
+        assert_matches!(declined, Err(ActionError::Declined));
     }
 }

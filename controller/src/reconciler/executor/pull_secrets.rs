@@ -150,6 +150,8 @@ fn may_succeed_later(error: &kube::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use axum::extract::Path;
     use axum::http::StatusCode;
     use axum::routing::get;
@@ -255,7 +257,7 @@ mod tests {
         let first = reader();
         for mut reader in [first.again(), first.again(), first] {
             assert_eq!(users(&mut reader, &["malformed", "403", "good"]).await, ["good"]);
-            assert!(matches!(reader.skipped(), Skipped::Unreadable));
+            assert_matches!(reader.skipped(), Skipped::Unreadable);
         }
         let text = log.text();
         for name in ["n/malformed", "n/403"] {
@@ -271,7 +273,7 @@ mod tests {
             users(&mut reader, &["403", "500", "403", "404"]).await,
             Vec::<String>::new()
         );
-        assert!(matches!(reader.skipped(), Skipped::Failed(_)));
+        assert_matches!(reader.skipped(), Skipped::Failed(_));
     }
 
     #[tokio::test]
@@ -296,6 +298,6 @@ mod tests {
         let secrets = [SecretName::new("n", "good")];
         let repository = Repository::new("reg.io".parse().unwrap(), "app".parse().unwrap());
         assert!(reader.credentials(&secrets, &repository).await.is_err());
-        assert!(matches!(reader.skipped(), Skipped::Nothing));
+        assert_matches!(reader.skipped(), Skipped::Nothing);
     }
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proto::pod::ImageField;
 use proto::progress::{Limit, ProxyState, RunningPull};
 use proto::v1::{ImageChanges, ImageState};
@@ -105,10 +107,7 @@ async fn pod_hears_of_its_pull_after_ten_seconds_and_until_it_starts() {
     assert_eq!(world.run(8).await.len(), 2);
     world.pull.is_idle = true;
     let unpacking = world.run(20).await;
-    assert!(
-        matches!(&unpacking[..], [one] if one.contains("may be unpacking")),
-        "{unpacking:?}"
-    );
+    assert_matches!(&unpacking[..], [one] if one.contains("may be unpacking"), "{unpacking:?}");
     world.pull.is_idle = false;
     world.pod("p", true, Some(OLD));
     assert_eq!(world.run(10).await, [""; 0]);
@@ -204,10 +203,7 @@ async fn outage_is_reported_if_it_is_known_just_after_the_start_but_not_later() 
     world.run(2).await;
     world.cache(|image| (image.stale, image.error) = (true, "connection refused".to_owned()));
     let events = world.run(10).await;
-    assert!(
-        matches!(&events[..], [one] if one.starts_with("p ImageStale") && one.ends_with("connection refused")),
-        "{events:?}"
-    );
+    assert_matches!(&events[..], [one] if one.starts_with("p ImageStale") && one.ends_with("connection refused"));
     world.cache(|image| (image.stale, image.offline) = (true, true));
     world.start("air-gapped", true, OLD);
     assert_eq!(world.run(10).await, [""; 0]);

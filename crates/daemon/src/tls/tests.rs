@@ -1,5 +1,7 @@
 //! Tests handshakes between configurations created from real files.
 
+use std::assert_matches;
+
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls_pki_types::ServerName;
 use tempfile::TempDir;
@@ -125,7 +127,7 @@ async fn an_incomplete_rotation_keeps_the_old_certificate() {
     let other_key = KeyPair::generate().unwrap().serialize_pem();
     std::fs::write(dir.path().join("key.pem"), other_key).unwrap();
     let error = tls.reloader.reload().unwrap_err();
-    assert!(matches!(error, TlsError::Identity { .. }));
+    assert_matches!(error, TlsError::Identity { .. });
     let greeted = greet(tls.server_config(Protocol::Http1), tls.client_config(Protocol::Http1));
     greeted.await.unwrap();
 }

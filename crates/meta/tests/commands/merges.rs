@@ -1,5 +1,7 @@
 //! Merges of another state: its images arrive, and none of this state's goes.
 
+use std::assert_matches;
+
 use meta::merge::{Missing, Plan};
 use meta::{
     BeginUpload, BlobHome, Candidate, ChangeDesired, ClusterSize, CollectGarbage, Command, CredentialId, DesiredImage,
@@ -286,10 +288,7 @@ fn revoked_grant_stays_revoked_and_private_content_stays_private() {
     new.merge(&elsewhere);
 
     let visibility = view::visibility(&new.state, &repository(0)).unwrap();
-    assert!(
-        matches!(visibility, Some(meta::Visibility::Private { .. })),
-        "{visibility:?}"
-    );
+    assert_matches!(visibility, Some(meta::Visibility::Private { .. }));
     let has_grant = |replica: &Replica| view::grant(&replica.state, &repository(0), "team").unwrap().is_some();
     assert_eq!([&ours, &new].map(has_grant), [false, true]);
     let may_serve = |number| {

@@ -1,5 +1,7 @@
 //! Desired images, grants, private repositories of Kubernetes nodes, and the feature level that allows them.
 
+use std::assert_matches;
+
 use meta::{
     ChangeDesired, Command, CredentialId, DESIRED_AT_ONCE_MAX, DesiredImage, FeatureLevel, NodeAccess, NoteDesired,
     Outcome, PutGrant, Rejected, RepositoryItem, RevokeGrants, SetNodeAccess, SetVisibility, StateHash, Visibility,
@@ -85,7 +87,7 @@ fn the_end_of_a_long_list_takes_several_entries() {
         replica.accept(put(images(DESIRED_AT_ONCE_MAX, prefix), false, false));
     }
     let over = replica.refuse(put(images(DESIRED_AT_ONCE_MAX + 1, "c"), false, false));
-    assert!(matches!(over, Rejected::TooMany { .. }));
+    assert_matches!(over, Rejected::TooMany { .. });
     replica.accept(put(images(1, "a"), true, false));
     let end = || put(Vec::new(), false, true);
     assert_eq!(replica.propose(end()), Outcome::DesiredChanged { pending: true });
@@ -152,7 +154,7 @@ fn a_grant_makes_a_repository_private_and_repeated_reports_keep_the_time() {
     replica.accept(see(true));
     assert_eq!(seen(&replica), first);
     replica.accept(grant("a", &repository, 1));
-    assert!(matches!(seen(&replica), Visibility::Private { .. }));
+    assert_matches!(seen(&replica), Visibility::Private { .. });
 }
 
 #[test]
@@ -160,7 +162,7 @@ fn names_that_would_corrupt_keys_are_refused() {
     let mut replica = Replica::raised();
     for namespace in ["", "a\0b", &"n".repeat(254)] {
         let refused = replica.refuse(grant(namespace, &repository(0), 1));
-        assert!(matches!(refused, Rejected::FieldTooLong { .. }), "{namespace:?}");
+        assert_matches!(refused, Rejected::FieldTooLong { .. }, "{namespace:?}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Unused images: they go with all that only they needed, and nothing else goes.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use meta::{
@@ -355,12 +356,12 @@ fn answers_to_lookups_are_limited_and_go_with_their_image() {
     let kept = |replica: &Replica| view::lookup(&replica.state, &repository(0), &sample.digest, &lookup(0)).unwrap();
     replica.serve(0, &sample, None);
     let of_another = replica.refuse(put(repository(1), 0));
-    assert!(matches!(of_another, Rejected::UnknownManifest { .. }));
+    assert_matches!(of_another, Rejected::UnknownManifest { .. });
     for number in (0..LOOKUPS_MAX).chain([0]) {
         replica.accept(put(repository(0), number));
     }
     let one_more = replica.refuse(put(repository(0), LOOKUPS_MAX));
-    assert!(matches!(one_more, Rejected::TooMany { .. }));
+    assert_matches!(one_more, Rejected::TooMany { .. });
     replica.collect(Vec::new());
     assert_eq!(kept(&replica), Some(LookupAnswer::NotFound));
     replica.remove(&by_tag(0));

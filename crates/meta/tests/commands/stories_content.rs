@@ -1,5 +1,7 @@
 //! Blobs and manifests: generations, completeness, loss, links.
 
+use std::assert_matches;
+
 use meta::{
     AbandonGens, BootNode, Command, FeatureLevel, Gen, Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, MarkLost,
     NodeId, Outcome, PutManifest, Rejected, view,
@@ -124,10 +126,10 @@ fn a_large_manifest_requires_its_own_bytes_as_a_blob() {
     let sample = large_image(6, &[1]);
     replica.accept(put(&repository(0), &sample));
     replica.accept(commit(&repository(0), &blob(1), generation(1, 1, 0)));
-    assert!(matches!(
+    assert_matches!(
         replica.refuse(complete(&sample.digest, &[])),
         Rejected::MissingBlobs { total: 1, .. }
-    ));
+    );
     replica.accept(commit(&repository(0), &blob(6), generation(1, 1, 1)));
     replica.accept(complete(&sample.digest, &[]));
     replica.accept(lose(&blob(6).digest, generation(1, 1, 1)));
@@ -166,10 +168,7 @@ fn an_index_of_layers_alone_requires_these_layers() {
     let json = format!(r#"{{"schemaVersion":2,"manifests":[{entry}]}}"#);
     let digest = Digest::sha256(json.as_bytes());
     replica.accept(put_bytes(digest.clone(), MediaType::OCI_INDEX, json.as_bytes()));
-    assert!(matches!(
-        replica.refuse(complete(&digest, &[])),
-        Rejected::MissingBlobs { .. }
-    ));
+    assert_matches!(replica.refuse(complete(&digest, &[])), Rejected::MissingBlobs { .. });
     replica.accept(commit(&repository(0), &layer, generation(1, 1, 0)));
     replica.accept(complete(&digest, &[]));
     assert!(replica.is_complete(&digest));
@@ -389,10 +388,10 @@ fn the_number_of_children_completed_at_once_is_limited() {
     let children = vec![image(&[0]).digest; meta::CHILDREN_COMPLETED_AT_ONCE_MAX + 1];
     let parent = index(&[&children[0]]);
     replica.accept(put(&repository(0), &parent));
-    assert!(matches!(
+    assert_matches!(
         replica.refuse(complete(&parent.digest, &children)),
         Rejected::FieldTooLong { .. }
-    ));
+    );
 }
 
 #[test]
@@ -424,5 +423,5 @@ fn manifest_may_name_ten_thousand_blobs_once_every_node_accepts_that() {
         |n_layers| crate::replica::put(&repository(0), &large_image(20_000, &Vec::from_iter(0..n_layers)));
     assert_eq!(replica.refuse(with_layers(10_001)), Rejected::ManifestUnreadable);
     let stored = replica.apply(&crate::replica::envelope(1000, 1000, with_layers(10_000)));
-    assert!(matches!(stored, Outcome::ManifestStored { .. }), "{stored:?}");
+    assert_matches!(stored, Outcome::ManifestStored { .. });
 }

@@ -1,5 +1,7 @@
 //! Creation of the cluster, registration and boots of nodes, and the layout.
 
+use std::assert_matches;
+
 use meta::{
     Addresses, BootNode, ClusterSize, Command, FeatureLevel, JoinNonce, LogPosition, NodeId, Outcome, RegisterNode,
     Rejected, RemoveNodes, SetSize, SetZones, view,
@@ -30,10 +32,7 @@ fn the_cluster_is_created_only_once() {
     let mut replica = Replica::default();
     assert_eq!(replica.propose(init(1)), Outcome::Initialized);
     assert_eq!(replica.propose(init(1)), Outcome::Initialized);
-    assert!(matches!(
-        replica.refuse(init(2)),
-        Rejected::AlreadyInitialized { epoch: 1, .. }
-    ));
+    assert_matches!(replica.refuse(init(2)), Rejected::AlreadyInitialized { epoch: 1, .. });
 }
 
 #[test]
@@ -84,7 +83,7 @@ fn an_overlong_address_is_refused() {
         zone: String::new(),
         feature_level: FeatureLevel::FIRST,
     });
-    assert!(matches!(replica.refuse(command), Rejected::FieldTooLong { .. }));
+    assert_matches!(replica.refuse(command), Rejected::FieldTooLong { .. });
 }
 
 #[test]

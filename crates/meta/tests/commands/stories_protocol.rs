@@ -1,5 +1,7 @@
 //! Common to all commands: remembered requests, the clock, feature levels, formats.
 
+use std::assert_matches;
+
 use meta::{
     Command, Envelope, FeatureLevel, Outcome, REQUESTS_REMEMBERED_MAX, ReadError, Rejected, SetFeatureLevel, apply,
     invariant,
@@ -33,10 +35,7 @@ fn a_command_too_new_to_decode_is_rejected_like_on_newer_replicas() {
 fn a_replica_too_old_for_an_accepted_command_stops() {
     let replica = Replica::default();
     let unreadable = Envelope::decode(&newer_envelope(NEXT_LEVEL)).unwrap();
-    assert!(matches!(
-        apply(&replica.state, &unreadable),
-        Err(ReadError::TooOld { .. })
-    ));
+    assert_matches!(apply(&replica.state, &unreadable), Err(ReadError::TooOld { .. }));
 }
 
 #[test]
@@ -59,16 +58,10 @@ fn the_feature_level_rises_only_if_every_node_supports_it() {
     };
     let mut replica = Replica::default();
     replica.accept(init(1));
-    assert!(matches!(
-        replica.refuse(set(2)),
-        Rejected::NodeTooOld { node: None, .. }
-    ));
+    assert_matches!(replica.refuse(set(2)), Rejected::NodeTooOld { node: None, .. });
     replica.accept(register(1));
-    assert!(matches!(
-        replica.refuse(set(2)),
-        Rejected::NodeTooOld { node: Some(_), .. }
-    ));
-    assert!(matches!(replica.refuse(set(0)), Rejected::FeatureLevelLowered { .. }));
+    assert_matches!(replica.refuse(set(2)), Rejected::NodeTooOld { node: Some(_), .. });
+    assert_matches!(replica.refuse(set(0)), Rejected::FeatureLevelLowered { .. });
     assert_eq!(replica.propose(set(1)), Outcome::FeatureLevelSet);
 }
 

@@ -1,5 +1,7 @@
 //! Tags: they serve only images that can be pulled completely.
 
+use std::assert_matches;
+
 use meta::{
     Candidate, Command, Outcome, PutManifest, Rejected, SetCandidate, TAG_HISTORY_MAX, TagCheck, TagChecked, view,
 };
@@ -137,10 +139,10 @@ fn the_candidate_is_dropped_if_upstream_returns_to_the_serving_digest() {
     replica.accept(candidate(&new.digest, Some(&old.digest)));
     replica.accept(candidate(&old.digest, Some(&old.digest)));
     assert_eq!(replica.tag(&repository(0), &tag(0)).candidate, None);
-    assert!(matches!(
+    assert_matches!(
         replica.refuse(promotion(&new.digest)),
         Rejected::CandidateChanged { .. }
-    ));
+    );
 }
 
 #[test]

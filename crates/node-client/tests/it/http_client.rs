@@ -1,5 +1,6 @@
 //! Tests the HTTP client: its headers, mutual TLS, and the distinction between a slow node and one that is down.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -167,15 +168,12 @@ async fn a_silent_connection_is_given_up_only_if_the_node_has_the_blob() {
     let (stored, fetched) = tokio::join!(stalled("local"), stalled("upstream"));
     assert_eq!(fetched.unwrap(), BLOB);
     // With this failure, the caller continues at another node.
-    assert!(
-        matches!(
-            stored,
-            Err(UpstreamError::Node {
-                failure: NodeFailure::Unavailable,
-                ..
-            })
-        ),
-        "{stored:?}"
+    assert_matches!(
+        stored,
+        Err(UpstreamError::Node {
+            failure: NodeFailure::Unavailable,
+            ..
+        })
     );
 }
 
@@ -192,7 +190,7 @@ async fn a_node_that_does_not_respond_to_pings_times_out_quickly() {
     for offset in [0, 1] {
         let started = Instant::now();
         let error = fetch(&frozen, offset).await.unwrap_err();
-        assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error}");
+        assert_matches!(error, UpstreamError::Unavailable { .. });
         assert!(started.elapsed() < Duration::from_secs(10));
     }
 }
@@ -244,7 +242,7 @@ async fn a_node_that_is_down_is_unavailable_at_once() {
         .head_blob(&down, &repository(), &Digest::sha256(BLOB), &call())
         .await
         .unwrap_err();
-    assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error}");
+    assert_matches!(error, UpstreamError::Unavailable { .. });
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Tests parsing and verification of manifests.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -89,12 +91,9 @@ fn null_lists_are_empty_lists() {
 #[test]
 fn the_format_of_an_unknown_type_is_detected_by_its_fields() {
     let unknown = "application/vnd.example+json";
-    assert!(matches!(
-        raw(r#"{"manifests":[]}"#, unknown).parse().unwrap(),
-        Manifest::Index(_)
-    ));
+    assert_matches!(raw(r#"{"manifests":[]}"#, unknown).parse().unwrap(), Manifest::Index(_));
     let image = format!(r#"{{"config":{}}}"#, descriptor("c"));
-    assert!(matches!(raw(&image, unknown).parse().unwrap(), Manifest::Image(_)));
+    assert_matches!(raw(&image, unknown).parse().unwrap(), Manifest::Image(_));
 }
 
 #[test]
@@ -198,9 +197,9 @@ fn foreign_layers_may_be_missing() {
 fn a_wrong_digest_and_too_large_manifests_are_rejected() {
     let media_type: MediaType = MediaType::OCI_MANIFEST.parse().unwrap();
     let wrong = RawManifest::verified(Bytes::from_static(b"{}"), media_type.clone(), &Digest::sha256(b"x"));
-    assert!(matches!(wrong, Err(ManifestError::Mismatch(_))));
+    assert_matches!(wrong, Err(ManifestError::Mismatch(_)));
     let huge = RawManifest::new(Bytes::from(vec![b' '; MANIFEST_SIZE_BYTES_MAX + 1]), media_type);
-    assert!(matches!(huge, Err(ManifestError::TooLarge { .. })));
+    assert_matches!(huge, Err(ManifestError::TooLarge { .. }));
 }
 
 proptest! {

@@ -1,5 +1,7 @@
 //! Tests rewriting as documented by kube-image-keeper v1, and the cases in which v1 was wrong.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -79,10 +81,7 @@ fn images_that_a_path_cannot_express_are_rejected() {
     let long = format!("quay.io/{}", "a".repeat(250));
     for image in ["[::1]:5000/a", "[fd00::2]/a", &long] {
         let refused = rewrite(image, 7439);
-        assert!(
-            matches!(refused, Err(ReferenceError::NotRewritable { .. })),
-            "{image}: {refused:?}"
-        );
+        assert_matches!(refused, Err(ReferenceError::NotRewritable { .. }), "{image}");
     }
     for malformed in ["", "a b", "a:", "localhost:7439/", "http://a/b", "a@sha256:0"] {
         assert!(rewrite(malformed, 7439).is_err(), "{malformed}");

@@ -95,6 +95,8 @@ fn reference(image: &Image) -> Option<ImageReference> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn image(tag: &str, digest: &str) -> Image {
@@ -115,7 +117,7 @@ mod tests {
         ];
         let chosen = |prefix: &str| choose(images.iter(), prefix).map(|image| image.to_string());
         assert_eq!(chosen("sha256:aab").unwrap(), "docker.io/library/nginx:1");
-        assert!(matches!(chosen("sha256:aa"), Err(FindError::Several { digests, .. }) if digests.len() == 2));
+        assert_matches!(chosen("sha256:aa"), Err(FindError::Several { digests, .. }) if digests.len() == 2);
         assert!(chosen("sha256:ab").unwrap_err().to_string().contains("name the image"));
         assert!(ANY_REPOSITORY.parse::<Repository>().is_ok());
     }

@@ -1,5 +1,6 @@
 //! Faults: at which byte they happen, and how the pull client reports them.
 
+use std::assert_matches;
 use std::io::ErrorKind;
 
 use http::Method;
@@ -96,7 +97,7 @@ async fn truncated_body_ends_at_the_exact_byte() {
 async fn pull_fails_on_a_truncated_body() {
     let (registry, _, layer) = start().await;
     registry.fault(On::blob(&layer), Fault::Truncate { after_bytes: 1000 });
-    assert!(matches!(pull(&registry).run().await, Err(PullError::Broken { .. })));
+    assert_matches!(pull(&registry).run().await, Err(PullError::Broken { .. }));
 }
 
 #[tokio::test]
@@ -109,14 +110,14 @@ async fn pull_detects_a_flipped_byte_of_a_blob() {
     let (sent, truth) = (body(&answer), &image.blobs()[&layer]);
     let wrong: Vec<usize> = (0..LAYER_BYTES).filter(|i| sent[*i] != truth[*i]).collect();
     assert_eq!(wrong, [70_000]);
-    assert!(matches!(pull(&registry).run().await, Err(PullError::Wrong { .. })));
+    assert_matches!(pull(&registry).run().await, Err(PullError::Wrong { .. }));
 }
 
 #[tokio::test]
 async fn pull_detects_a_flipped_byte_of_a_manifest() {
     let (registry, _, _) = start().await;
     registry.fault(On::manifests().method(Method::GET), Fault::FlipByte { at: 5 });
-    assert!(matches!(pull(&registry).run().await, Err(PullError::Wrong { .. })));
+    assert_matches!(pull(&registry).run().await, Err(PullError::Wrong { .. }));
 }
 
 #[tokio::test]

@@ -71,6 +71,7 @@ impl RegistryClient {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fs;
 
     use oci::SourceHost;
@@ -189,9 +190,9 @@ mod tests {
         write("node.toml", "[upstream]\nno_such_key = 1").await;
         assert!(client.knows(&host("registry.test")));
         let problems = client.settings_problems();
-        assert!(
-            matches!(&problems[..], [one] if one.contains("line 2") && one.ends_with("; the old settings stay in use")),
-            "{problems:?}"
+        assert_matches!(
+            &problems[..],
+            [one] if one.contains("line 2") && one.ends_with("; the old settings stay in use")
         );
 
         let auths = |host: &str| format!(r#"{{"auths": {{"{host}": {{"username": "u", "password": "p"}}}}}}"#);

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests")]
 
+use std::assert_matches;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::{Mutex, mpsc};
@@ -165,7 +166,7 @@ async fn the_tcp_timeout_is_shorter_than_the_timeout_for_all_steps() {
         .call(uri)
         .await
         .unwrap_err();
-    assert!(matches!(error, ConnectError::Timeout(TCP_TIMEOUT_INTERNAL)), "{error}");
+    assert_matches!(error, ConnectError::Timeout(TCP_TIMEOUT_INTERNAL));
 }
 
 #[tokio::test]
@@ -198,7 +199,7 @@ async fn an_old_address_is_not_used_without_tls() {
     fixture.remember(CURRENT_ADDRESS).await;
     fixture.fail();
     let error = fixture.connect("http", port).await.unwrap_err();
-    assert!(matches!(error, ConnectError::Name(_)), "{error}");
+    assert_matches!(error, ConnectError::Name(_));
 }
 
 #[tokio::test]
@@ -213,9 +214,9 @@ async fn a_remembered_address_stays_forbidden() {
     let fixture = Fixture::new(&node, guarded);
     fixture.answer(CURRENT_ADDRESS);
     let error = fixture.connect("https", port).await.unwrap_err();
-    assert!(matches!(error, ConnectError::Forbidden(_)), "{error}");
+    assert_matches!(error, ConnectError::Forbidden(_));
     fixture.fail();
     let error = fixture.connect("https", port).await.unwrap_err();
-    assert!(matches!(error, ConnectError::Name(_)), "{error}");
+    assert_matches!(error, ConnectError::Name(_));
     assert!(listener.accept().now_or_never().is_none(), "no connection was opened");
 }

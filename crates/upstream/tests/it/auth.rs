@@ -1,5 +1,6 @@
 //! Tests challenges, tokens and credentials with scripted registries.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -148,7 +149,7 @@ async fn access_is_denied_after_one_rejected_token() {
     let registry = registry(&tokens, &[]).await;
     let client = client(&registry, &tokens, |config| config);
     let error = client.get_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(matches!(&error, UpstreamError::Denied { status: 401, .. }), "{error}");
+    assert_matches!(&error, UpstreamError::Denied { status: 401, .. }, "{error}");
     assert!(
         error.to_string().contains("UNAUTHORIZED: who?") && error.to_string().contains("team/app"),
         "{error}"
@@ -238,7 +239,7 @@ async fn basic_authentication_is_remembered_for_the_next_request() {
     assert_eq!(registry.count("/manifests/"), 3);
     let anonymous = crate::support::client(&registry.url());
     let error = anonymous.head_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::Denied { status: 401, .. }), "{error}");
+    assert_matches!(error, UpstreamError::Denied { status: 401, .. });
 }
 
 #[tokio::test]
@@ -321,7 +322,7 @@ async fn a_request_to_a_failed_token_server_is_retried() {
     let registry = registry(&tokens, &["token-1"]).await;
     let client = client(&registry, &tokens, |config| config);
     let error = client.head_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error}");
+    assert_matches!(error, UpstreamError::Unavailable { .. });
     client.head_manifest(&repository(), &tag("v1")).await.unwrap();
 }
 
@@ -348,10 +349,7 @@ async fn a_rate_limited_token_server_blocks_the_registry() {
     let registry = registry(&tokens, &[]).await;
     let client = client(&registry, &tokens, |config| config);
     let error = client.head_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(
-        matches!(error, UpstreamError::RateLimited { after: Some(after), .. } if after.as_secs() == 60),
-        "{error}"
-    );
+    assert_matches!(error, UpstreamError::RateLimited { after: Some(after), .. } if after.as_secs() == 60);
     let budget = client.budget(&repository());
     assert!(budget.blocked_until(tokio::time::Instant::now()).is_some());
 }

@@ -1,5 +1,6 @@
 //! Tests fetching blobs from any offset, with all forms of responses.
 
+use std::assert_matches;
 use std::io::Write;
 use std::time::Duration;
 
@@ -107,7 +108,7 @@ async fn responses_with_another_range_are_protocol_errors() {
     ];
     for answer in answers {
         let error = fetch(6, answer).await.unwrap_err();
-        assert!(matches!(error, UpstreamError::Protocol { .. }), "{error}");
+        assert_matches!(error, UpstreamError::Protocol { .. });
     }
 }
 
@@ -131,7 +132,7 @@ async fn a_truncated_body_ends_with_an_error_after_its_bytes() {
     for answer in answers {
         let items: Vec<_> = fetch(0, answer).await.unwrap().stream.collect().await;
         let (last, before) = items.split_last().unwrap();
-        assert!(matches!(last, Err(UpstreamError::Unavailable { .. })), "{last:?}");
+        assert_matches!(last, Err(UpstreamError::Unavailable { .. }));
         assert!(before.iter().all(Result::is_ok));
     }
 }
@@ -155,22 +156,17 @@ async fn headers_and_bodies_time_out_as_configured() {
     let client = client(&registry.url()).with_timeouts(timeouts);
     let digest = Digest::sha256(BLOB);
     let error = client.get_blob(&repository(), &digest, 0).await.unwrap_err();
-    assert!(
-        matches!(
-            &error,
-            UpstreamError::Timeout {
-                phase: Phase::Headers,
-                ..
-            }
-        ),
+    assert_matches!(
+        &error,
+        UpstreamError::Timeout {
+            phase: Phase::Headers,
+            ..
+        },
         "{error}"
     );
     let blob = client.get_blob(&repository(), &digest, 1).await.unwrap();
     let error = bytes(blob).await.unwrap_err();
-    assert!(
-        matches!(&error, UpstreamError::Timeout { phase: Phase::Body, .. }),
-        "{error}"
-    );
+    assert_matches!(&error, UpstreamError::Timeout { phase: Phase::Body, .. }, "{error}");
     assert!(error.to_string().contains("source.example"), "{error}");
 }
 
@@ -187,7 +183,7 @@ async fn a_head_request_returns_the_size_of_a_blob() {
         .head_blob(&repository(), &Digest::sha256(BLOB))
         .await
         .unwrap_err();
-    assert!(matches!(error, UpstreamError::NotFound { .. }), "{error}");
+    assert_matches!(error, UpstreamError::NotFound { .. });
 }
 
 #[tokio::test]

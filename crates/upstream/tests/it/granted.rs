@@ -1,6 +1,7 @@
 //! Tests granted credentials: they are tried in order, never mixed up, and their source learns whether the registry
 //! accepts them.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
@@ -154,7 +155,7 @@ async fn an_anonymous_request_never_uses_the_token_of_a_credential() {
     client.get_manifest(&repository(), &tag("1")).await.unwrap();
     for _ in 0..2 {
         let denied = anonymous.get_manifest(&repository(), &tag("1")).await;
-        assert!(matches!(denied, Err(UpstreamError::Denied { .. })));
+        assert_matches!(denied, Err(UpstreamError::Denied { .. }));
     }
     let named = client.with_identity(Identity::As(Arc::new(login("user"))));
     named.get_manifest(&repository(), &tag("1")).await.unwrap();
@@ -222,5 +223,5 @@ async fn not_found_is_returned_even_if_the_next_credential_gets_a_failure() {
     .await;
     let client = RegistryClient::of(config(&registry.url())).with_granted(granted(&["first", "second"]));
     let error = client.get_manifest(&repository(), &tag("1")).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::NotFound { .. }), "{error:?}");
+    assert_matches!(error, UpstreamError::NotFound { .. });
 }

@@ -1,5 +1,6 @@
 //! Tests that lists of tags and referrers are complete, however a registry pages them.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use crate::support::{
@@ -248,8 +249,9 @@ async fn a_link_to_another_host_is_followed_without_credentials() {
         .list_tags(&repository(), None, first.tags.last())
         .await
         .unwrap_err();
-    assert!(
-        matches!(error, UpstreamError::Refused { .. }),
+    assert_matches!(
+        error,
+        UpstreamError::Refused { .. },
         "the host is not configured: {error}"
     );
 }
@@ -372,7 +374,7 @@ async fn a_missing_referrers_api_is_distinguished_from_a_failure() {
         assert!(list(answer).await.unwrap().is_none());
     }
     let unknown = list(|| reply(404).body(r#"{"errors":[{"code":"NAME_UNKNOWN"}]}"#)).await;
-    assert!(matches!(unknown, Err(UpstreamError::NotFound { .. })), "{unknown:?}");
+    assert_matches!(unknown, Err(UpstreamError::NotFound { .. }));
     let failures: [fn() -> Reply; 4] = [
         || reply(500),
         || reply(503),
@@ -396,5 +398,5 @@ async fn a_missing_page_of_referrers_is_an_error() {
     let error = client(&registry.url())
         .referrers(&repository(), &subject, None, None)
         .await;
-    assert!(matches!(error, Err(UpstreamError::Protocol { .. })), "{error:?}");
+    assert_matches!(error, Err(UpstreamError::Protocol { .. }));
 }

@@ -4,6 +4,7 @@ mod blobs;
 mod credentials;
 mod refusals;
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -127,8 +128,9 @@ async fn mirrors_get_no_request_while_the_source_answers() {
     for status in [401, 403, 404] {
         world.source.fault(On::everything(), Fault::Status(status));
         let error = world.manifest().await.unwrap_err();
-        assert!(
-            matches!(error, UpstreamError::Denied { .. } | UpstreamError::NotFound { .. }),
+        assert_matches!(
+            error,
+            UpstreamError::Denied { .. } | UpstreamError::NotFound { .. },
             "{error}"
         );
     }
@@ -226,7 +228,7 @@ async fn the_error_is_that_of_the_source_whatever_the_mirrors_say() {
     for fault in [Fault::Status(401), Fault::Status(500), Fault::FlipByte { at: 9 }] {
         world.second.fault(On::everything(), fault);
         let error = world.manifest().await.unwrap_err();
-        assert!(matches!(error, UpstreamError::RateLimited { .. }), "{error}");
+        assert_matches!(error, UpstreamError::RateLimited { .. });
         assert_eq!(error.target().host(), "source.test");
         assert!(world.problem(&world.second).is_some() && world.problem(&world.first).is_none());
     }

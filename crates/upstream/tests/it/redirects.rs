@@ -1,5 +1,6 @@
 //! Tests redirects, and addresses that are blocked without configuration.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use crate::support::{INDEX, MANIFEST, Server, allow, client, config, manifest, reply, repository, tag};
@@ -111,7 +112,7 @@ async fn an_object_missing_after_a_redirect_of_the_api_is_not_found() {
         client.get_blob(&name, &digest, 0).await.map(drop),
     ];
     for failure in &failures {
-        assert!(matches!(failure, Err(UpstreamError::NotFound { .. })), "{failure:?}");
+        assert_matches!(failure, Err(UpstreamError::NotFound { .. }));
     }
     let referrers = client.referrers(&name, &digest, None, None).await.unwrap();
     assert!(referrers.is_none(), "the registry has no referrers API");
@@ -177,7 +178,7 @@ async fn a_private_repository_behind_a_redirect_is_denied() {
     allow(&mut config, &tokens);
     let client = RegistryClient::of(with_password(config));
     let error = client.get_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::Denied { status: 401, .. }), "{error}");
+    assert_matches!(error, UpstreamError::Denied { status: 401, .. });
 }
 
 #[tokio::test]
@@ -187,10 +188,7 @@ async fn the_number_of_redirects_is_limited() {
         .get_blob(&repository(), &Digest::sha256(BLOB), 0)
         .await
         .unwrap_err();
-    assert!(
-        matches!(&error, UpstreamError::Protocol { detail, .. } if detail.contains("10 redirects")),
-        "{error}"
-    );
+    assert_matches!(&error, UpstreamError::Protocol { detail, .. } if detail.contains("10 redirects"), "{error}");
     assert_eq!(registry.count("/blobs/"), 11);
 }
 
@@ -203,7 +201,7 @@ async fn a_redirect_to_the_local_host_is_blocked_before_any_connection() {
             .get_blob(&repository(), &Digest::sha256(BLOB), 0)
             .await
             .unwrap_err();
-        assert!(matches!(&error, UpstreamError::Refused { .. }), "{error}");
+        assert_matches!(&error, UpstreamError::Refused { .. }, "{error}");
     }
     assert!(inside.requests().is_empty());
 }
@@ -223,10 +221,7 @@ async fn hosts_at_forbidden_addresses_are_blocked_without_configuration() {
     for (host, kind) in table {
         let repository = Repository::new(host.parse().unwrap(), "team/app".parse().unwrap());
         let error = client.head_manifest(&repository, &tag("v1")).await.unwrap_err();
-        assert!(
-            matches!(&error, UpstreamError::Refused { source, .. } if source.kind == kind),
-            "{host}: {error}"
-        );
+        assert_matches!(&error, UpstreamError::Refused { source, .. } if source.kind == kind, "{host}: {error}");
         assert!(error.to_string().contains(host), "{error}");
     }
 }
@@ -241,7 +236,7 @@ async fn a_dead_backend_behind_a_redirect_does_not_make_the_registry_unreachable
     redirecting.hosts.insert(dead.parse().unwrap(), rule);
     for (client, expected) in [(RegistryClient::of(redirecting), false), (client(&dead_url), true)] {
         let error = client.head_manifest(&repository(), &tag("1")).await.unwrap_err();
-        assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error:?}");
+        assert_matches!(error, UpstreamError::Unavailable { .. });
         assert_eq!(error.is_connection_failure(), expected);
     }
 }

@@ -1,5 +1,6 @@
 //! Tests the verification of server certificates, and client certificates.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use crate::support::{Authority, Leaf, Server, config, manifest, reply, repository, tag};
@@ -37,7 +38,7 @@ async fn a_private_ca_is_trusted_only_if_configured() {
         config
     });
     let error = error.await.unwrap_err();
-    assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error}");
+    assert_matches!(error, UpstreamError::Unavailable { .. });
     let mut config = config(&server.url());
     rule(&mut config).extra_roots = vec![ca.root()];
     head(config).await.unwrap();

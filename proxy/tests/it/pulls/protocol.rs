@@ -1,5 +1,7 @@
 //! Answers that container runtimes must and must not get.
 
+use std::assert_matches;
+
 use testkit::{Fault, On, Stage};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -113,7 +115,7 @@ async fn no_requests_go_to_addresses_of_the_machine() {
     let world = World::start(0, Link::Plain).await;
     for host in ["127.0.0.1:6443", "169.254.169.254", "localhost:1"] {
         let reply = world.get(&format!("/v2/a/b/manifests/v1?ns={host}")).await;
-        assert!(matches!(reply.status, 403 | 404), "{host}: {}", reply.status);
+        assert_matches!(reply.status, 403 | 404, "{host}: {}", reply.status);
         assert_error_document(&reply);
     }
 }

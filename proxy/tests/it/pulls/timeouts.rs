@@ -1,5 +1,6 @@
 //! Timeouts between clients, proxy, cache nodes and source.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use testkit::{Fault, On, Stage};
@@ -139,7 +140,7 @@ async fn client_with_a_next_host_gets_an_error_in_three_seconds() {
     world.source.fault(On::everything(), Fault::Hang(Stage::Headers));
     let started = Instant::now();
     let reply = world.get(&world.blob_path_with_ns()).await;
-    assert!(matches!(reply.status, 404 | 503 | 504), "{}", reply.status);
+    assert_matches!(reply.status, 404 | 503 | 504, "{}", reply.status);
     let took = started.elapsed();
     assert!(took >= Duration::from_millis(2900) && took < MISS_MAX, "{took:?}");
     let started = Instant::now();

@@ -1,5 +1,7 @@
 //! Healthy and corrupt states on disk.
 
+use std::assert_matches;
+
 use meta::{
     Addresses, ClusterId, Command, Envelope, Family, FeatureLevel, InitCluster, JoinNonce, MemoryState, Mutation, Read,
     RegisterNode, RequestId, StorageId,
@@ -122,20 +124,14 @@ fn a_directory_in_use_is_not_checked() {
     let stopped = Stopped::new();
     let _running = DataDir::open(stopped.0.path()).unwrap();
     let result = fsck(stopped.0.path());
-    assert!(
-        matches!(result, Err(FsckError::DataDir(DataDirError::InUse { .. }))),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(FsckError::DataDir(DataDirError::InUse { .. })));
 }
 
 #[test]
 fn a_directory_without_a_lock_file_is_left_unchanged() {
     let temp = tempfile::tempdir().unwrap();
     let result = fsck(temp.path());
-    assert!(
-        matches!(result, Err(FsckError::DataDir(DataDirError::NotADataDir { .. }))),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(FsckError::DataDir(DataDirError::NotADataDir { .. })));
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0);
 }
 

@@ -1,5 +1,7 @@
 //! The order of the copies, and what is counted as missing.
 
+use std::assert_matches;
+
 use super::*;
 
 fn blob(name: u32, n_replicas: u32) -> MissingBlob {
@@ -54,7 +56,7 @@ fn failed_replicas_are_retried_at_once_when_a_node_returns() {
     let (mut missing, now) = (missing([blob(0, 1)]), Instant::now());
     let taken = missing.take().unwrap();
     missing.end(&taken.digest, true, now);
-    assert!(matches!(missing.next(now), Next::RetryAt(_)));
+    assert_matches!(missing.next(now), Next::RetryAt(_));
     missing.retry_now();
     assert_eq!(missing.next(now), Next::Now);
 }

@@ -1,5 +1,7 @@
 //! TLS handshakes with certificates from real files.
 
+use std::assert_matches;
+
 use rustls::ClientConfig;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -114,8 +116,8 @@ async fn invalid_replacement_is_not_used() {
 
     let other = rcgen::generate_simple_self_signed(vec!["webhook".to_owned()]).unwrap();
     std::fs::write(&files.key, other.signing_key.serialize_pem()).unwrap();
-    assert!(matches!(serving.reload(), Err(TlsError::Identity { .. })));
+    assert_matches!(serving.reload(), Err(TlsError::Identity { .. }));
     std::fs::write(&files.cert, "no PEM").unwrap();
-    assert!(matches!(serving.reload(), Err(TlsError::Pem { .. })));
+    assert_matches!(serving.reload(), Err(TlsError::Pem { .. }));
     assert_eq!(served_certificate(&config).await.unwrap(), good);
 }

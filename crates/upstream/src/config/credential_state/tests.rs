@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use docker_config::Scope;
 use futures::FutureExt;
 
@@ -140,17 +142,14 @@ async fn an_earlier_token_does_not_clear_a_rejected_password() {
     assert_eq!(fixture.usable("app", 29 * S), [""; 0], "the pauses get longer");
     tokio::time::advance(30 * S).await;
     let first = fixture.credential_states.turn(&other).await;
-    assert!(
-        matches!(first, Turn::First(_)),
-        "one request at a time tries it: {first:?}"
-    );
+    assert_matches!(first, Turn::First(_), "one request at a time tries it");
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_one_request_tries_a_new_credential_while_the_others_wait() {
     let fixture = Fixture::new(&["user"]);
     let first = fixture.credential_states.turn(&fixture.access(0, "app")).await;
-    assert!(matches!(first, Turn::First(_)));
+    assert_matches!(first, Turn::First(_));
     let access = fixture.access(0, "other");
     let waiting = fixture.credential_states.turn(&access);
     let rejection = async {
@@ -158,12 +157,13 @@ async fn only_one_request_tries_a_new_credential_while_the_others_wait() {
         drop(first);
     };
     let (turn, ()) = futures::future::join(waiting, rejection).await;
-    assert!(matches!(turn, Turn::Over), "{turn:?}");
+    assert_matches!(turn, Turn::Over);
 
     let fixture = Fixture::new(&["user"]);
     let _stalled = fixture.credential_states.turn(&fixture.access(0, "app")).await;
-    assert!(
-        matches!(fixture.credential_states.turn(&access).await, Turn::Free),
+    assert_matches!(
+        fixture.credential_states.turn(&access).await,
+        Turn::Free,
         "the wait has a limit"
     );
     assert_eq!(fixture.began.elapsed(), TURN_MAX);

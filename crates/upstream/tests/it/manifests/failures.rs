@@ -1,5 +1,6 @@
 //! Errors of failed requests, and retries.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ async fn a_refused_connection_is_unavailable() {
     let url = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
     let error = client(&url).head_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error}");
+    assert_matches!(error, UpstreamError::Unavailable { .. });
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! `HEAD` and `GET` requests for manifests, and the check of digests.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http::Method;
@@ -93,7 +94,7 @@ async fn a_digest_mismatch_is_reported_as_corrupt() {
     assert_eq!(get(&by_digest, manifest).await.unwrap().bytes(), MANIFEST);
     let flipped = || reply(200).header("content-type", INDEX).body("{}");
     let error = get(&by_digest, flipped).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::Corrupt { .. }), "{error}");
+    assert_matches!(error, UpstreamError::Corrupt { .. });
 }
 
 #[tokio::test]
@@ -117,7 +118,7 @@ async fn a_wrong_digest_header_is_distinguished_from_corrupt_bytes() {
     let answer = move |_: &_| with_wrong_digest(&format!("{{\"n\":{}}}", n_requests.fetch_add(1, Ordering::SeqCst)));
     let registry = Server::start(answer).await;
     let error = client(&registry.url()).get_manifest(&repository(), &tag("v1")).await;
-    assert!(matches!(error, Err(UpstreamError::Corrupt { .. })), "{error:?}");
+    assert_matches!(error, Err(UpstreamError::Corrupt { .. }));
 }
 
 #[tokio::test]

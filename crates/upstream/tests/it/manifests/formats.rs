@@ -1,5 +1,6 @@
 //! Media types, signed manifests, and compressed or invalid responses.
 
+use std::assert_matches;
 use std::io::Write;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ async fn the_digest_of_a_signed_manifest_covers_only_its_payload() {
     }
     let other = ManifestReference::Digest(Digest::sha256(b"other"));
     let error = client.get_manifest(&repository(), &other).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::Corrupt { .. }), "{error}");
+    assert_matches!(error, UpstreamError::Corrupt { .. });
 }
 
 #[tokio::test]
@@ -147,6 +148,6 @@ async fn oversized_encoded_untyped_and_garbage_manifests_are_protocol_errors() {
     ];
     for answer in answers {
         let error = get(&tag("v1"), answer).await.unwrap_err();
-        assert!(matches!(error, UpstreamError::Protocol { .. }), "{error}");
+        assert_matches!(error, UpstreamError::Protocol { .. });
     }
 }

@@ -1,5 +1,6 @@
 //! Rate limits of registries.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ async fn the_rate_limit_follows_the_registrys_headers() {
         assert_eq!(client.budget(&repository()).remaining(now), Some(left));
     }
     let error = client.head_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::RateLimited { after: Some(after), .. } if after.as_secs() == 120));
+    assert_matches!(error, UpstreamError::RateLimited { after: Some(after), .. } if after.as_secs() == 120);
     let blocked = client.budget(&repository()).blocked_until(now).unwrap() - now;
     assert!((119..=121).contains(&blocked.as_secs()), "{blocked:?}");
 }
@@ -48,10 +49,7 @@ async fn requests_wait_for_a_rate_limit_unless_the_caller_has_a_fallback() {
         ..timeouts.clone()
     });
     let error = hasty.get_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(
-        matches!(error, UpstreamError::RateLimited { after: None, .. }),
-        "{error}"
-    );
+    assert_matches!(error, UpstreamError::RateLimited { after: None, .. });
     assert_eq!(registry.requests().len(), 3);
 }
 
@@ -73,7 +71,7 @@ async fn requests_of_clients_wait_until_the_known_end_of_a_rate_limit() {
         ..timeouts.clone()
     });
     let error = background.get_manifest(&repository(), &tag("v1")).await.unwrap_err();
-    assert!(matches!(error, UpstreamError::RateLimited { .. }), "{error}");
+    assert_matches!(error, UpstreamError::RateLimited { .. });
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Tests of pulls that are not cached: they get the source's response, or fail in bounded time, but never complete with
 //! wrong bytes.
 
+use std::assert_matches;
 use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
@@ -101,7 +102,7 @@ impl Case {
                 assert!(is_expected && took < NO_PROGRESS_MIN, "{context}");
             }
             Expected::NoProgress => {
-                assert!(matches!(end, End::Incomplete | End::Status(500..=599)), "{context}");
+                assert_matches!(end, End::Incomplete | End::Status(500..=599), "{context}");
                 assert!(since_first > NO_PROGRESS_MIN, "{context}");
             }
             Expected::RightOrFailed => assert!(!matches!(end, End::Status(400..=499)), "{context}"),
@@ -119,7 +120,7 @@ impl Case {
         let end = end_of(&format!("{base}/v2/{path}?ns={}", self.host));
         let took = started.elapsed();
         let context = format!("{:?} of {path} with ns: {end:?} after {took:?}", self.fault);
-        assert!(matches!(end, End::Status(404 | 500..=599)), "{context}");
+        assert_matches!(end, End::Status(404 | 500..=599), "{context}");
         assert!(took < NEXT_HOST_MAX, "{context}");
     }
 }
