@@ -14,7 +14,7 @@ jobs:
     container:
       image: rust:1.100-bookworm
       options: --init --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
-    timeout-minutes: 45
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with: { fetch-depth: 0 }
