@@ -37,6 +37,20 @@ fn skopeo_reads_a_tar_and_a_directory_with_unchanged_digests() {
 }
 
 #[test]
+fn image_that_answers_for_the_tag_of_its_referrers_is_no_attachment() {
+    let multi = multi_platform();
+    let laptop = Laptop::with(&[&multi]);
+    for digest in multi.manifests().keys() {
+        let tag_of_referrers = digest.as_str().replace(':', "-");
+        laptop.source.tag("multi", &tag_of_referrers, digest);
+    }
+    let saved = laptop.sh(0, &format!("save -o a.tar {HOST}/multi:1 --platform linux/arm64"));
+    assert_has(&saved, "B, linux/arm64\n");
+    let files = laptop.sh(0, "tar -tf a.tar");
+    assert!(!files.contains(multi.child("linux/amd64").encoded()), "{files}");
+}
+
+#[test]
 fn killed_save_leaves_no_archive_and_its_repetition_fetches_only_the_rest() {
     let image = app("1", 1);
     let (laptop, (layer, _)) = (Laptop::with(&[&image]), image.largest_blob());
