@@ -111,12 +111,17 @@ impl<'a, R: Read> Reader<'a, R> {
         }
         if scan.needs_details(&image) && !matches!(kind, Kind::Removed | Kind::Leftover) {
             self.add_details(&mut image, tag)?;
-            for version in tag
-                .map(|tag| self.versions(&image, tag))
-                .transpose()?
-                .into_iter()
-                .flatten()
-            {
+            // This also finds the recall of a single platform, but costs too many reads for every scan.
+            let is_refused = view::recall_of_image(self.state, &image.name)?.is_some();
+            if is_refused && kind != Kind::Wanted {
+                image.kind = Kind::Recalled;
+            }
+            let versions = match tag {
+                Some(tag) if !is_refused => self.versions(&image, tag)?,
+                // The registry would confirm a recalled tag, although only a rollback makes its pulls work again.
+                _ => Vec::new(),
+            };
+            for version in versions {
                 image.used_at_s = image.used_at_s.max(version.used_at_s);
                 scan.add(&version);
             }

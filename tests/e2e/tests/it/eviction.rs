@@ -284,6 +284,40 @@ fn builds_that_a_registry_deletes_stay_earlier_versions_and_the_previous_one_out
 }
 
 #[test]
+#[ignore = "long: 60 s"]
+fn tag_with_a_recalled_image_or_platform_keeps_its_earlier_version_for_the_rollback() {
+    let world = start("");
+    let builds = ["whole", "platform"].map(|repository| {
+        let good = cached(&world, repository, &[20]);
+        world.source.remove(repository);
+        let bad = image(repository)
+            .platform("linux/amd64")
+            .layer(repository)
+            .index()
+            .build();
+        world.source.push(&bad);
+        world.assert_pulls(&bad);
+        wait_served(&world, &bad);
+        let recalled = match repository {
+            "whole" => bad.root(),
+            _ => bad.child("linux/amd64"),
+        };
+        let recall = format!("recall --yes --reason malware {HOST}/{repository}@{recalled}");
+        expect(&world.cluster, &recall, (0, ""));
+        good
+    });
+    cached(&world, "replaceable", &[60]);
+    sleep(IN_USE_FOR);
+
+    cached(&world, "new", &[70]);
+    assert_eq!(listed(&world), names(&["new", "platform", "whole"]));
+    for good in &builds {
+        world.change_rule(&["rollback", &name(good)]);
+        world.assert_pulls(good);
+    }
+}
+
+#[test]
 #[ignore = "long: 30 s"]
 fn full_cache_makes_room_for_an_image_that_only_a_mirror_delivers() {
     let world = start(&format!(
