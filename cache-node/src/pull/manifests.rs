@@ -210,10 +210,12 @@ impl Manifests {
     ) -> Result<Option<RawManifest>, PullError> {
         let key = (repository.clone(), digest.clone());
         let applied = *self.metadata.applied().borrow();
-        let cached = self
-            .lock_memory()
-            .get_mut(&key)
-            .map(|cached| (cached.raw.clone(), cached.take_due_check(Instant::now(), applied)));
+        // A probe starts no download. So it must not count as the check that the next pull would make.
+        let is_checking = request.may_ask_source();
+        let cached = self.lock_memory().get_mut(&key).map(|cached| {
+            let is_check_due = is_checking && cached.take_due_check(Instant::now(), applied);
+            (cached.raw.clone(), is_check_due)
+        });
         if let Some((raw, is_check_due)) = cached {
             if is_check_due {
                 self.ensure_recorded(repository, &raw, request).await?;
@@ -238,7 +240,11 @@ impl Manifests {
                 return Ok(None);
             }
         };
-        self.cache(repository, &raw);
+        if is_checking {
+            self.cache(repository, &raw);
+        } else {
+            self.blobs.remember_claims(repository, &raw);
+        }
         Ok(Some(raw))
     }
 

@@ -240,13 +240,12 @@ fn restored_images_that_no_tag_record_serves_become_complete() {
         World::start(|cluster, _| cluster.nodes(1)),
     );
     let (good, bad, untagged) = (version(1), version(2), image("untagged").random_layer(1000, 3).build());
-    let pull_by_digest = |world: &World| {
+    let url_of_untagged = |world: &World| {
         let base = world.cluster.proxy_url();
-        http::get_bytes(&format!(
-            "{base}/v2/registry.test/untagged/manifests/{}",
-            untagged.root()
-        ))
-        .unwrap();
+        format!("{base}/v2/registry.test/untagged/manifests/{}", untagged.root())
+    };
+    let pull_by_digest = |world: &World| {
+        http::get_bytes(&url_of_untagged(world)).unwrap();
         world.wait_complete_in("by_digest", &untagged);
     };
     for image in [&untagged, &good, &bad] {
@@ -267,6 +266,8 @@ fn restored_images_that_no_tag_record_serves_become_complete() {
     new.cache(&bad);
     new.say(&["restore", backup.to_str().unwrap()]);
     new.wait_served(&good);
+    let probe = http::request("GET", &url_of_untagged(&new), &[("x-kuik-urgency", "probe")]).unwrap();
+    assert_eq!(probe.status, 200);
     pull_by_digest(&new);
 }
 
