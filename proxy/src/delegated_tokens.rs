@@ -142,7 +142,10 @@ impl DelegatedToken {
 
     /// Returns `None` if the header is invalid.
     fn of(answer: &SourceAuthorization, now: Instant) -> Option<Self> {
-        let header = answer.authorization.as_deref().map(HeaderValue::from_str);
+        let header = answer
+            .authorization
+            .as_ref()
+            .map(|text| HeaderValue::from_bytes(text.as_bytes()));
         let mut header = header.transpose().ok()?;
         if let Some(header) = &mut header {
             header.set_sensitive(true);

@@ -236,7 +236,7 @@ fn pool(connector: Connector, idle_max: usize) -> Pool {
 }
 
 fn user_agent_header(user_agent: &str) -> HeaderValue {
-    HeaderValue::from_str(user_agent).unwrap_or(HeaderValue::from_static(USER_AGENT_DEFAULT))
+    HeaderValue::from_bytes(user_agent.as_bytes()).unwrap_or(HeaderValue::from_static(USER_AGENT_DEFAULT))
 }
 
 fn classify(error: hyper_util::client::legacy::Error, target: Target) -> UpstreamError {

@@ -199,7 +199,7 @@ pub(super) fn bearer(token: &str) -> Option<HeaderValue> {
 }
 
 fn secret(text: &str) -> Option<HeaderValue> {
-    let mut value = HeaderValue::from_str(text).ok()?;
+    let mut value = HeaderValue::from_bytes(text.as_bytes()).ok()?;
     value.set_sensitive(true);
     Some(value)
 }

@@ -255,11 +255,11 @@ pub(super) fn duration(key: &str, written_ms: Option<u64>, default: Duration) ->
 }
 
 fn user_agent(text: String) -> Result<String, ConfigError> {
-    match http::HeaderValue::from_str(&text) {
+    match http::HeaderValue::from_bytes(text.as_bytes()) {
         Ok(_) => Ok(text),
         Err(_) => Err(ConfigError::Value {
             key: "user_agent".to_owned(),
-            reason: "must be printable ASCII",
+            reason: "must not contain line breaks or other control characters",
         }),
     }
 }

@@ -37,6 +37,12 @@ fn with_rule(rule: RawHostRule) -> RawUpstreamConfig {
 }
 
 #[test]
+fn user_agent_need_not_be_ascii() {
+    let config = load(r#"{"user_agent": "kuik (Büro)"}"#).unwrap();
+    assert_eq!(config.user_agent, "kuik (Büro)");
+}
+
+#[test]
 fn unset_values_get_defaults() {
     let json = r#"{"ignore_proxy_environment": true, "header_timeout_ms": 1500,
         "hosts": {"docker.io": {"url": "http://127.0.0.1:5000"}, "registry.corp:5000": {"insecure": true}}}"#;
