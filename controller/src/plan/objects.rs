@@ -157,7 +157,7 @@ fn expiration(view: &View<'_>, image: &Image, object: &CachedImage) -> Option<Ac
         _ if is_evicted && is_only_copy => Notice::warning(
             "OnlyCopyEvicted",
             format!(
-                "{image} has been unused since {since}, and makes room for an image in use. The cache had the only copy"
+                "{image} has been unused since {since}, and makes room for another image. The cache had the only copy"
             ),
         ),
         Some(at) if at <= view.now && approvals.may_expire(image) => {

@@ -88,8 +88,7 @@ impl Fullness {
             notices.push(Notice::warning("OnlyCopiesAtRisk", warning.to_owned()));
         }
         for image in evicted.difference(&self.evicted) {
-            let text =
-                format!("{image} was unused, and has made room for an image in use. The cache had the only copy");
+            let text = format!("{image} was unused, and has made room for another image. The cache had the only copy");
             notices.push(Notice::warning("OnlyCopyEvicted", text));
         }
         self.evicted = evicted;

@@ -129,7 +129,7 @@ impl Report {
         [
             (n_running > 0).then(|| format!("running pods go on ({n_running}): stop them, and rotate the secrets that they can read")),
             (n_nodes > 0).then(|| format!("nodes keep their copies ({n_nodes}), and start new pods from them without a pull")),
-            Some(format!("pods that are not rewritten pull from the registry{direct}, as all new pods do while the webhook or the cache is down")),
+            Some(format!("pods that are not rewritten pull from the registry{direct}, as all new pods do while the webhook or the cache is down or the API server is slow")),
             has_mirrors.then(|| "the container runtimes use kuik as a mirror, and turn to the registry when kuik refuses".to_owned()),
         ]
         .into_iter()
