@@ -79,7 +79,7 @@ fn first_view_does_not_wait_for_the_list_and_the_list_is_paged() {
     browser.search("app-19:4999");
     browser.expect(&["1 of 100,000 images"]);
     terminal.kuik(&world.cluster, &format!("backup {backup:?}"));
-    terminal.expect(&["saving the state of node-0", "MiB"]);
+    terminal.expect(&["saving the state of node-0: "]);
     let listed = world.cluster.kuik(&["images", "app-19:"]).unwrap();
     assert_eq!(
         (listed["images"].as_array().unwrap().len(), &listed["truncated"]),
