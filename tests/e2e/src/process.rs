@@ -12,6 +12,8 @@ use crate::wait;
 
 /// The environment variable that gives a program patient timeouts (`daemon::patience`), with its value.
 pub(crate) const PATIENT_TIMEOUTS: (&str, &str) = ("KUIK_PATIENT_TIMEOUTS", "1");
+/// The variable that shortens the periods of a program (`daemon::policy_timer`).
+pub(crate) const SHORT_TIMERS: (&str, &str) = ("KUIK_SHORT_TIMERS", "1");
 
 /// How long a process may take to stop before it is killed; `kuik up` gives its children 27 s.
 const GRACE: Duration = Duration::from_secs(40);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Result;
 use testkit::Image;
 
-pub use cache::{Cache, write_keys};
+pub use cache::{Cache, CacheOptions, write_keys};
 pub use pulls::ImagePull;
 pub use worker::{Worker, WorkerSettings};
 

@@ -12,8 +12,7 @@ use proto::object_store::Home;
 use testkit::{PortRange, free_port};
 
 use super::{Cluster, READY_DEADLINE, READY_FILE, ReadyFile, read_ready_file};
-use crate::process::PATIENT_TIMEOUTS;
-use crate::process::{Process, program};
+use crate::process::{PATIENT_TIMEOUTS, Process, SHORT_TIMERS, program};
 use crate::small_disk::{Kind, SmallDisk};
 use crate::{StoreServer, wait};
 
@@ -181,7 +180,8 @@ impl ClusterBuilder {
     /// Lets the nodes reclaim space and report stuck images sooner (`daemon::policy_timer`).
     #[must_use]
     pub fn short_timers(self) -> Self {
-        self.variable("KUIK_SHORT_TIMERS", "1")
+        let (name, value) = SHORT_TIMERS;
+        self.variable(name, value)
     }
 
     /// Replaces the system's CAs by those in a file.

@@ -16,7 +16,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{SOURCE_HOST, WorkerSettings};
-use crate::process::PATIENT_TIMEOUTS;
+use crate::process::{PATIENT_TIMEOUTS, SHORT_TIMERS};
 use crate::{CertificateAuthority, Host, Process, current_programs, http, wait};
 
 const START_DEADLINE: Duration = Duration::from_secs(90);
@@ -31,12 +31,21 @@ pub struct Cache {
     authority: CertificateAuthority,
     /// The section of a configuration with the source registry.
     upstream: String,
-    settings: String,
+    options: CacheOptions,
     /// Whether the nodes have patient timeouts (`daemon::patience`). Earlier releases have none, and all nodes need the same.
     is_patient: bool,
     nodes: Vec<Node>,
     /// The processes, by ordinal.
     pub processes: Vec<Process>,
+}
+
+/// What a test changes about its cache nodes.
+#[derive(Clone, Debug, Default)]
+pub struct CacheOptions {
+    /// Further lines for the top of each configuration.
+    pub settings: String,
+    /// Whether the nodes reclaim space sooner (`daemon::policy_timer`).
+    pub has_short_timers: bool,
 }
 
 struct Node {
@@ -52,10 +61,10 @@ impl Cache {
     /// # Errors
     /// If a node does not start.
     pub fn start(directory: &Path, hosts: &[Arc<Host>], source_url: &str, programs: &Path) -> Result<Self> {
-        Self::start_with(directory, hosts, source_url, programs, "")
+        Self::start_with(directory, hosts, source_url, programs, CacheOptions::default())
     }
 
-    /// Does the same as [`Cache::start`], with further lines for the top of each configuration.
+    /// Does the same as [`Cache::start`], with `options`.
     ///
     /// # Errors
     /// If a node does not start.
@@ -64,7 +73,7 @@ impl Cache {
         hosts: &[Arc<Host>],
         source_url: &str,
         programs: &Path,
-        settings: &str,
+        options: CacheOptions,
     ) -> Result<Self> {
         write_keys(directory)?;
         let node = |host: &Arc<Host>| {
@@ -81,7 +90,7 @@ impl Cache {
             directory: directory.to_owned(),
             authority: CertificateAuthority::create(directory)?,
             upstream: format!("[upstream.hosts.{SOURCE_HOST:?}]\nurl = {source_url:?}\n"),
-            settings: settings.to_owned(),
+            options,
             is_patient: programs == current_programs()?,
             nodes: hosts.iter().map(node).collect(),
             processes: Vec::new(),
@@ -152,7 +161,7 @@ impl Cache {
             "ordinal = {ordinal}\ndata_dir = {data:?}\nallow_genesis = true\n\
              listen = {{ registry = '{registry}', grpc = '{grpc}', admin = '{admin}' }}\n\
              access = {{ enforce = true, keys_dir = {keys:?} }}\n{}\n{}{}{}",
-            self.settings,
+            self.options.settings,
             peers.collect::<String>(),
             self.authority.issue(Role::CacheNode, &name, host.address)?,
             self.upstream,
@@ -161,6 +170,7 @@ impl Cache {
         let mut command = Command::new(programs.join("kuik-cache-node"));
         command.arg("--config").arg(data.with_extension("toml"));
         command.envs(self.is_patient.then_some(PATIENT_TIMEOUTS));
+        command.envs(self.options.has_short_timers.then_some(SHORT_TIMERS));
         // Without keys, the client of an object store would look for them at a metadata service.
         command.envs(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "unchecked")));
         host.enter(|| Process::start(&mut command, &data.with_extension("log")))?

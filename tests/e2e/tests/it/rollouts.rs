@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use e2e::rollout::{Cache, Rollout, Worker};
+use e2e::rollout::{Cache, CacheOptions, Rollout, Worker};
 use e2e::{Host, current_programs};
 use proto::v1::{Credential, GrantOutcome, GrantRequest};
 use tempfile::TempDir;
@@ -57,14 +57,22 @@ impl World {
     }
 
     fn of(n_cache_nodes: usize, auth: Auth, programs: &Path) -> Self {
-        Self::configured(n_cache_nodes, auth, programs, "")
+        Self::configured(n_cache_nodes, auth, programs, CacheOptions::default())
     }
 
     fn with_settings(n_cache_nodes: usize, settings: &str) -> Self {
-        Self::configured(n_cache_nodes, Auth::Anonymous, &current_programs().unwrap(), settings)
+        let options = CacheOptions {
+            settings: settings.to_owned(),
+            ..CacheOptions::default()
+        };
+        Self::with_options(n_cache_nodes, options)
     }
 
-    fn configured(n_cache_nodes: usize, auth: Auth, programs: &Path, settings: &str) -> Self {
+    fn with_options(n_cache_nodes: usize, options: CacheOptions) -> Self {
+        Self::configured(n_cache_nodes, Auth::Anonymous, &current_programs().unwrap(), options)
+    }
+
+    fn configured(n_cache_nodes: usize, auth: Auth, programs: &Path, options: CacheOptions) -> Self {
         let (runtime, directory) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
         let source = runtime.block_on(FakeRegistry::builder().auth(auth).start()).unwrap();
         let image = testkit::image("library/app")
@@ -73,7 +81,7 @@ impl World {
         source.push(&image);
         let hosts: Vec<_> = (0..n_cache_nodes).map(|_| Arc::new(Host::loopback())).collect();
         Self {
-            cache: Cache::start_with(directory.path(), &hosts, &source.url(), programs, settings).unwrap(),
+            cache: Cache::start_with(directory.path(), &hosts, &source.url(), programs, options).unwrap(),
             source,
             image,
             runtime,

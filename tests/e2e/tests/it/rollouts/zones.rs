@@ -84,7 +84,12 @@ fn replicas_move_to_all_zones_and_each_zone_reads_from_its_own() {
 #[test]
 #[ignore = "long: 90 s"]
 fn nodes_that_are_alone_in_their_zones_get_votes_and_space_for_new_images() {
-    let world = World::with_settings(4, "storage.quota_bytes = 201326592");
+    // With the real timers, no image would be evicted within ten minutes of its pull.
+    let options = CacheOptions {
+        settings: "storage.quota_bytes = 201326592".to_owned(),
+        has_short_timers: true,
+    };
+    let world = World::with_options(4, options);
     let zones = SetZonesRequest {
         cache_nodes: (0..).zip(["a", "a", "b", "c"].map(str::to_owned)).collect(),
         ..SetZonesRequest::default()
