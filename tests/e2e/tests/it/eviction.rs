@@ -288,7 +288,7 @@ fn builds_that_a_registry_deletes_stay_earlier_versions_and_the_previous_one_out
 fn tag_with_a_recalled_image_or_platform_keeps_its_earlier_version_for_the_rollback() {
     let world = start("");
     let builds = ["whole", "platform"].map(|repository| {
-        let good = cached(&world, repository, &[20]);
+        let good = cached(&world, repository, &[40]);
         world.source.remove(repository);
         let bad = image(repository)
             .platform("linux/amd64")
@@ -306,7 +306,7 @@ fn tag_with_a_recalled_image_or_platform_keeps_its_earlier_version_for_the_rollb
         expect(&world.cluster, &recall, (0, ""));
         good
     });
-    cached(&world, "replaceable", &[60]);
+    cached(&world, "replaceable", &[40]);
     sleep(IN_USE_FOR);
 
     cached(&world, "new", &[70]);
