@@ -1,5 +1,7 @@
 //! SeaweedFS as an S3 server with one bucket.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -54,10 +56,10 @@ impl Weed {
             ("master", free_port()),
             ("volume", free_port()),
         ] {
-            let grpc_port = free_port();
+            let (grpc_port, socket) = reserve_socket(service, free_port)?;
             command.arg(format!("-{service}.port={port}"));
             command.arg(format!("-{service}.port.grpc={grpc_port}"));
-            sockets.push(format!("/tmp/seaweedfs-{service}-grpc-{grpc_port}.sock"));
+            sockets.push(socket);
         }
         // Each further volume would be created only 15 seconds after the start.
         command.env("WEED_MASTER_VOLUME_GROWTH_COPY_1", "1");
@@ -98,5 +100,40 @@ impl Drop for Weed {
         for socket in &self.sockets {
             std::fs::remove_file(socket).ok();
         }
+    }
+}
+
+/// Returns a gRPC port for a `service`, and the path of the Unix socket that SeaweedFS opens beside that port.
+///
+/// The parts of a server call each other through these sockets. Only the port tells the sockets of two servers apart,
+/// and a test in its own network namespace may get the same ports. So an empty file reserves the path until the socket
+/// replaces it.
+fn reserve_socket(service: &str, mut next_port: impl FnMut() -> u16) -> Result<(u16, String)> {
+    loop {
+        let port = next_port();
+        let socket = format!("/tmp/seaweedfs-{service}-grpc-{port}.sock");
+        match File::create_new(&socket) {
+            Ok(_) => return Ok((port, socket)),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error).with_context(|| format!("create {socket}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_that_are_offered_the_same_ports_get_different_sockets() {
+        let service = format!("test-{}", fastrand::u64(..));
+        let reserved = [(); 2].map(|()| {
+            let mut ports = 1..;
+            reserve_socket(&service, || ports.next().unwrap()).unwrap()
+        });
+        for (_, socket) in &reserved {
+            std::fs::remove_file(socket).unwrap();
+        }
+        assert_eq!(reserved.map(|(port, _)| port), [1, 2]);
     }
 }
