@@ -163,11 +163,26 @@ impl History {
             _ if self.history.frozen => "is already frozen",
             _ if self.history.held_back.is_some() => "does not serve its newest image, which is in its cool-down",
             None if versions.len() > 1 => "has already returned to its oldest image",
+            Some(TagVersion {
+                digest, cached: false, ..
+            }) if let Some(earlier) = self.earlier_cached() => {
+                let (digest, earlier) = (short_digest(digest), short_digest(earlier));
+                return Err(ReportError::new(format!(
+                    "the previous image of {image}, {digest}, is recalled or not completely cached: to go back further, \
+                     run kuik freeze {image} --at {earlier}"
+                )));
+            }
             _ => return self.cached(previous),
         };
         Err(ReportError::new(format!(
             "{image} {why}: to choose another image from kuik history, run kuik freeze {image} --at DIGEST"
         )))
+    }
+
+    /// Returns the newest cached digest among those that pulls got before they first got the current one.
+    pub fn earlier_cached(&self) -> Option<&str> {
+        let earlier = self.history.versions.get(self.previous_position()?..)?;
+        Some(&earlier.iter().find(|version| version.cached)?.digest)
     }
 
     /// Returns the position of the version that the tag served before it first served the current image.
@@ -331,6 +346,8 @@ mod tests {
         for (letters, expected) in [
             ("a", "only one image"),
             ("bA", "kuik warm reg.test/app:1@sha256:0a"),
+            ("CBa", "--at sha256:0a"),
+            ("CdCBa", "--at sha256:0a"),
             ("aba", "already returned"),
             ("acba", "already returned"),
         ] {

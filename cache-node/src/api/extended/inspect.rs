@@ -70,22 +70,35 @@ async fn resolve(recalls: &Recalls, sources: &Sources, name: &str) -> Result<Res
     let state = || recalls.metadata.local();
     let cached = view::pulled_digest(&state(), &image)?;
     let is_recalled = |digest: &Digest| matches!(view::recall_of(&state(), digest), Ok(Some(_)));
-    let versions = history_of(&state(), &image)?.map(|history| history.versions);
-    let mut versions = versions.into_iter().flatten().filter_map(|one| one.digest.parse().ok());
-    let recalled = versions.find(is_recalled);
+    let history = history_of(&state(), &image)?.unwrap_or_default();
+    let versions = Vec::from_iter(history.versions.iter().filter_map(|one| one.digest.parse().ok()));
     let head = sources.head_tag(&image.repository, &tag, Urgency::Needed, SOURCE_TIMEOUT);
     // If a tag has two images, only the user knows which is the malicious one.
     let moved = |how: String| Err(format!("the tag has moved {how}: name the digest that you mean"));
-    Ok(match (cached, recalled, head.await) {
-        (Some(now), Some(earlier), _) if !is_recalled(&now) => {
+    Ok(match (cached, head.await) {
+        (Some(now), _)
+            if !is_recalled(&now)
+                && let Some(earlier) = versions.iter().find(|one| is_recalled(one)) =>
+        {
             moved(format!("from {earlier}, which is recalled, to {now}"))
         }
-        (Some(cached), _, Ok(head)) if head.digest != cached => {
+        // A rollback or the registry may already have withdrawn the malicious image.
+        (Some(now), _)
+            if !is_recalled(&now)
+                && let [_, left, earlier @ ..] = &versions[..]
+                && earlier.contains(&now) =>
+        {
+            moved(format!("from {left} back to {now}"))
+        }
+        (Some(cached), Ok(head)) if head.digest != cached => {
             moved(format!("from {cached} in the cache to {} at its registry", head.digest))
         }
-        (Some(cached), ..) => Ok(cached),
-        (None, _, Ok(head)) => Ok(head.digest),
-        (None, _, Err(error)) => Err(format!(
+        (Some(cached), Err(_)) if let Some(held) = history.held_back => {
+            moved(format!("from {cached} to {}, which is held back", held.digest))
+        }
+        (Some(cached), _) => Ok(cached),
+        (None, Ok(head)) => Ok(head.digest),
+        (None, Err(error)) => Err(format!(
             "the tag is not cached, and its registry gives no digest for it ({}): name its digest instead",
             one_line(&error)
         )),

@@ -269,10 +269,9 @@ fn way_out(name: &str, history: TagHistory, recalled: &Digest) -> Option<String>
         format!("freeze {name} --at DIGEST"),
         format!("{name} has no earlier image in the cache"),
     );
-    let earlier = versions.iter().skip(1).find(|version| version.cached);
-    let mut way_out = match (history.previous(), earlier, held_back) {
+    let mut way_out = match (history.previous(), history.earlier_cached(), held_back) {
         (Ok(previous), ..) => offer("an earlier", previous, &format!("rollback {name}")),
-        (_, Some(earlier), _) => offer("an earlier", &earlier.digest, &freeze),
+        (_, Some(earlier), _) => offer("an earlier", earlier, &freeze),
         (.., Some(newer)) => offer("a newer", &newer.digest, &freeze),
         _ if *frozen => {
             format!("{none}, and is frozen. To let it follow its registry again, run:\n  kuik unfreeze {name}")
