@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use daemon::admin::AdminError;
 use daemon::runtime::one_line;
-use distribution::{ManifestAnswer, ManifestQuery, PullHistory, Source};
+use distribution::{ManifestAnswer, ManifestQuery, PullHistory};
 use meta::{Read, ReadError, view};
 use oci::{Digest, Repository, rewritten};
 use proto::pulls::{LIMIT_MAX, Pull, PullsReport, proxy_client};
@@ -37,7 +37,7 @@ pub(crate) struct PullLog {
 /// Which pulls to report.
 pub(crate) struct Search {
     /// Words that must all be part of the client, the name or the digest. A complete digest also matches the
-    /// [related](view::related) manifests.
+    /// [related](view::related) manifests. A `*` separates words, so that a pattern finds its images too.
     pub query: String,
     /// If there are any, the digest of a pull must be among them.
     pub digests: BTreeSet<String>,
@@ -59,12 +59,13 @@ impl PullLog {
         log
     }
 
-    /// Records a manifest that was served, unless the request continues a pull.
+    /// Records a manifest that was served, unless the request continues a pull. `is_fetched` says whether the cluster has
+    /// just got the manifest from its registry.
     pub(crate) fn note(
         &self,
         repository: &Repository,
         query: &ManifestQuery,
-        answer: &ManifestAnswer,
+        (answer, is_fetched): (&ManifestAnswer, bool),
         request: RequestScope,
     ) {
         let (context, digest) = (&query.context, &answer.digest);
@@ -81,10 +82,10 @@ impl PullLog {
         if context.continues_pull && self.pulls_index_of(client, repository, digest) {
             return;
         }
-        let from = match (answer.notes.warning, answer.notes.source) {
-            (Some(_), _) => "stale",
-            (None, Some(Source::Upstream)) => "registry",
-            (None, _) => "cache",
+        let from = match answer.notes.warning {
+            Some(_) => "stale",
+            None if is_fetched => "registry",
+            None => "cache",
         };
         self.history
             .note(client, (repository, query.reference.tag(), digest), from, now_ms());
@@ -115,7 +116,8 @@ impl PullLog {
     fn search(&self, search: &Search, redact: impl FnMut(Pull) -> Option<Pull>) -> Result<PullsReport, ReadError> {
         let (state, query) = (self.metadata.local(), search.query.to_lowercase());
         let words: Vec<_> = query
-            .split_whitespace()
+            .split(|letter: char| letter.is_whitespace() || letter == '*')
+            .filter(|word| !word.is_empty())
             .map(|word| spellings(&state, word))
             .collect::<Result<_, _>>()?;
         let matches = |pull: &Pull| {

@@ -275,7 +275,7 @@ impl Registry {
         let repository = self.repository(&query.name, &query.context, digest.is_some()).await?;
         if let Some(answer) = self.head_only(&repository, query, request).await? {
             self.check_recall(&answer.digest, request)?;
-            self.parts.pulls.note(&repository, query, &answer, request);
+            self.note_pull(&repository, query, &answer, request);
             return Ok(answer);
         }
         // In a cluster, the reserve of a source's rate limit is for pods.
@@ -348,9 +348,23 @@ impl Registry {
             self.check_recall(&answer.digest, request)?;
         }
         self.note_use(&repository, query, &answer.digest, request);
-        self.parts.pulls.note(&repository, query, &answer, request);
+        self.note_pull(&repository, query, &answer, request);
         self.parts.traffic.manifest(&repository, query, &answer, request);
         Ok(answer)
+    }
+
+    fn note_pull(
+        &self,
+        repository: &Repository,
+        query: &ManifestQuery,
+        answer: &ManifestAnswer,
+        request: RequestScope,
+    ) {
+        let is_fetched = match answer.notes.source {
+            Some(Source::Peer) => self.parts.traffic.sources.downloads().is_uncharged(&answer.digest),
+            source => source == Some(Source::Upstream),
+        };
+        self.parts.pulls.note(repository, query, (answer, is_fetched), request);
     }
 }
 

@@ -85,6 +85,13 @@ impl Downloads {
         is_recent.then_some(downloader)
     }
 
+    /// Whether no client has requested a recent download yet.
+    pub(crate) fn is_uncharged(&self, digest: &Digest) -> bool {
+        let is_new =
+            |download: &Download| download.charged_bytes.is_none() && download.began_at.elapsed() < CHARGED_WITHIN;
+        self.lock().peek(&self.hasher.hash_one(digest)).is_some_and(is_new)
+    }
+
     fn lock(&self) -> MutexGuard<'_, LruCache<u64, Download>> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
