@@ -113,6 +113,27 @@ impl Worker for Updates {
 
 /// Returns the error that reports show for an image whose pulls a recall refuses.
 pub(crate) fn error_of(state: &impl Read, image: &ImageReference) -> Result<Option<String>, ReadError> {
-    let recall = view::recall_of_image(state, image)?;
-    Ok(recall.map(|recall| recall::message(&recall.digest, &recall.reason)))
+    let Some(recall) = view::recall_of_image(state, image)? else {
+        return Ok(None);
+    };
+    let mut error = recall::message(&recall.digest, &recall.reason);
+    if image.digest.is_none() && view::is_frozen(state, &image.normalized())? {
+        error += "; the tag is frozen at that image";
+    }
+    Ok(Some(error))
+}
+
+/// Returns [`error_of`] an image, or else the error that its pulls get in an outage of its registry, when a tag falls
+/// back to its [served digest](view::served_digest).
+pub(crate) fn error_in_outage(
+    state: &impl Read,
+    image: &ImageReference,
+    served: Option<&Digest>,
+) -> Result<Option<String>, ReadError> {
+    let recall = served.map_or(Ok(None), |digest| view::recall_of(state, digest))?;
+    let in_outage = recall.map(|recall| {
+        let error = recall::message(&recall.digest, &recall.reason);
+        format!("{error}; the tag has a new image, but its pulls need the registry until that image is cached")
+    });
+    Ok(error_of(state, image)?.or(in_outage))
 }

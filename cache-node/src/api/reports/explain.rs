@@ -50,8 +50,10 @@ impl Reports {
         let manifest = reference.manifest();
         let tag = manifest.tag();
         let not_stored = self.parts.manifests.why_not_stored(&reference);
-        let recall = recalls::error_of(&self.parts.metadata.local(), &reference).map_err(unreadable)?;
-        let removal = view::last_removal(&self.parts.metadata.local(), &reference.normalized()).map_err(unreadable)?;
+        let state = self.parts.metadata.local();
+        let served = view::served_digest(&state, &reference).map_err(unreadable)?;
+        let recall = recalls::error_in_outage(&state, &reference, served.as_ref()).map_err(unreadable)?;
+        let removal = view::last_removal(&state, &reference.normalized()).map_err(unreadable)?;
         let report = MissingReport {
             removal: removal.as_ref().map(report_of_removal),
             missing_at_ms: tag.and_then(|tag| self.parts.sources.missing_at_ms(&reference.repository, tag)),

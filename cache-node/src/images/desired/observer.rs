@@ -236,7 +236,6 @@ impl Observer {
         let is_store_down = self.status_inputs.is_store_down;
         let blobs = blobs_of(reference, &recorded.served, is_store_down);
         let recorded = recorded.without_lost_blobs(|digest| self.counter.is_lost(digest));
-        let (target, served) = (&recorded.target, &recorded.served);
         let is_own = self.parts.peers.view().owner(name) == Owner::ThisNode;
         let mut has_work = false;
         if is_own {
@@ -248,12 +247,14 @@ impl Observer {
             } else {
                 self.parts
                     .filler
-                    .update(reference, record, &recorded.resolved, target, access);
+                    .update(reference, record, &recorded.resolved, &recorded.target, access);
             }
-            let is_host_missing = !target.manifests.is_empty()
+            let is_host_missing = !recorded.target.manifests.is_empty()
                 && self.parts.hosts.learn(&reference.repository.host)? == PathMeaning::NotRecorded;
             has_work = !is_recorded || is_host_missing || recorded.awaits_source();
         }
+        let recorded = recorded.without_recalled_predecessor(state)?;
+        let served = &recorded.served;
         let copies_wanted = u32::try_from(self.status_inputs.copies_wanted).unwrap_or(u32::MAX);
         let in_store = served
             .blobs

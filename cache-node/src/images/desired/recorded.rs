@@ -83,6 +83,23 @@ impl RecordedImage {
         self
     }
 
+    /// Makes the incomplete new image of a tag the served one if the old image is recalled. The old image then helps no
+    /// pod, so the status must not say that the tag is cached.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the state cannot be read.
+    pub(super) fn without_recalled_predecessor(mut self, state: &impl Read) -> Result<Self, ReadError> {
+        if let Some(old) = self.resolved.served.as_ref().filter(|_| self.is_outdated())
+            && !self.is_held_back()
+            && !self.target.is_complete
+            && view::recall_of(state, old)?.is_some()
+        {
+            self.resolved.served.clone_from(&self.resolved.target);
+            self.served = self.target.clone();
+        }
+        Ok(self)
+    }
+
     fn is_held_back(&self) -> bool {
         self.history.held_back.is_some()
     }

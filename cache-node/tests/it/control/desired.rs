@@ -1,5 +1,9 @@
 //! Desired images: caching in advance, the watch of their status, and refresh.
 
+use proto::extended::extended_client::ExtendedClient;
+use proto::extended::{Recall, SetRecallsRequest};
+use testkit::Stage;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,6 +223,42 @@ async fn refresh_checks_the_source_regardless_of_the_policy() {
     tokio::time::sleep(Duration::from_millis(1100)).await;
     control.refresh(request()).await.unwrap();
     watch.until(&reference(&old), |state| state.stale).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recalled_tag_is_not_ready_before_its_repaired_image_is_cached() {
+    let (source, bad, repaired) = (FakeRegistry::start().await, hello("1", 1), hello("1", 7));
+    source.push(&bad);
+    let (node, mut control, _keys) = start_node(&source, "").await;
+    let name = reference(&bad);
+    desire(&mut control, std::slice::from_ref(&name), &["linux/amd64"]).await;
+    let mut watch = ImageWatch::start(&mut control, b"").await;
+    watch.until_ready(&name).await;
+    let (mut recall, mut request) = (Recall::default(), SetRecallsRequest::default());
+    (recall.reason, recall.images) = ("malware".to_owned(), vec![bad.root().to_string()]);
+    request.put.push(recall);
+    let mut extended = ExtendedClient::connect(node.grpc.clone()).await.unwrap();
+    extended.set_recalls(request).await.unwrap();
+    watch.until(&name, |state| state.error.contains("malware")).await;
+
+    source.push(&repaired);
+    let hang = source.fault(On::blobs(), Fault::Hang(Stage::Headers));
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let request = pb::RefreshRequest {
+        references: vec![name.clone()],
+        skip_never: false,
+    };
+    control.refresh(request).await.unwrap();
+    let has_moved = |state: &pb::ImageState| state.source_digest == repaired.root().as_str();
+    let state = watch.until(&name, has_moved).await;
+    assert_eq!(
+        (state.phase(), &*state.digest),
+        (ImagePhase::Filling, repaired.root().as_str())
+    );
+    hang.lift();
+    let is_repaired =
+        |state: &pb::ImageState| state.phase() == ImagePhase::Ready && state.digest == repaired.root().as_str();
+    watch.until(&name, is_repaired).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use e2e::image::fetch_manifest_and_blobs;
 use e2e::{Cluster, FOURTH_RELEASE, Programs, current_programs, http, released, wait};
 use serde_json::{Value, json};
-use testkit::{Image, On, image};
+use testkit::{Fault, Image, On, image};
 
 use crate::archives::{Laptop, app, assert_has, assert_serves, expect, text};
-use crate::faults::world::{CHECK_EXPIRED, HOST, RECOVERY_MAX, World, name};
+use crate::faults::world::{CHECK_EXPIRED, HOST, RECOVERY_MAX, World, manifest_url, name};
 use crate::share::{LOGIN, OPEN, TOKEN, port};
 
 const REASON: &str = "GHSA-test: steals <b>\"tokens\"</b>";
@@ -31,6 +31,14 @@ fn cached(world: &World, image: Image) -> Image {
 fn recall(cluster: &Cluster, code: i32, images: &[&str]) -> String {
     let arguments = [&["recall", "--yes", "--reason", REASON], images].concat();
     text(code, cluster.kuik_output(&arguments).unwrap())
+}
+
+/// Repeats a command until its output has this `part`.
+#[track_caller]
+fn wait_for(cluster: &Cluster, command: &str, part: &str) {
+    let output = || cluster.kuik_text(&Vec::from_iter(command.split(' ')));
+    let has_part = || Ok(String::from_utf8(output()?)?.contains(part).then_some(()));
+    wait::until(RECOVERY_MAX, part, has_part).unwrap();
 }
 
 #[track_caller]
@@ -189,6 +197,87 @@ fn tag_is_rolled_back_or_repaired_and_the_evidence_stays_until_it_is_removed() {
     expect(cluster, &format!("warm {evidence}"), (1, REASON));
     assert_refuses(cluster.proxy_url(), &format!("app/manifests/{}", bad.root()));
     world.assert_pulls(&repaired);
+}
+
+#[test]
+fn recall_by_tag_does_not_hit_the_good_image_after_a_rollback_or_during_a_cool_down() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let cluster = &world.cluster;
+    let [good, bad, cooled, cooling] = [("1", 1), ("1", 2), ("2", 3), ("2", 4)].map(|(tag, seed)| app(tag, seed));
+    for version in [&good, &cooled] {
+        cached(&world, version.clone());
+    }
+    expect(cluster, &format!("tag-rule {} --cool-down 1h", name(&cooled)), (0, ""));
+    sleep(CHECK_EXPIRED);
+    cached(&world, bad.clone());
+    world.source.push(&cooling);
+    world.assert_pulls(&cooled);
+    expect(cluster, &format!("rollback {}", name(&bad)), (0, ""));
+    wait_for(cluster, &format!("history {}", name(&cooled)), "held back");
+    world.source.remove("app");
+    sleep(CHECK_EXPIRED);
+
+    for (served, other) in [(&good, &bad), (&cooled, &cooling)] {
+        assert_has(&recall(cluster, 3, &[&name(served)]), other.root().as_str());
+        world.assert_pulls(served);
+    }
+
+    // The way out is not the image that the tag was rolled back from, and a removal does not hide the freeze.
+    assert_has(&recall(cluster, 0, &[good.root().as_str()]), "has no earlier image");
+    expect(cluster, &format!("remove {}", name(&good)), (0, ""));
+    expect(cluster, "gc", (0, ""));
+    expect(
+        cluster,
+        &format!("explain {}", name(&good)),
+        (0, "the tag is frozen at"),
+    );
+}
+
+#[test]
+fn tag_is_reported_as_recalled_until_its_repaired_image_is_cached() {
+    let mut world = World::start(|cluster, _| cluster.nodes(1));
+    let (bad, repaired) = (cached(&world, app("1", 1)), app("1", 2));
+    let tag = name(&bad);
+    recall(&world.cluster, 0, &[&tag]);
+    world.source.push(&repaired);
+    let no_blobs = world.source.fault(On::blobs(), Fault::Status(503));
+    sleep(CHECK_EXPIRED);
+    world.pull_manifest(&repaired);
+    wait_for(&world.cluster, &format!("explain {tag}"), "has moved");
+    world.stop_source();
+    sleep(CHECK_EXPIRED);
+
+    assert_refuses(world.cluster.proxy_url(), "app/manifests/1");
+    expect(&world.cluster, &format!("explain {tag}"), (0, "is NOT served"));
+    expect(&world.cluster, "images", (0, "its pulls need the registry"));
+    let directory = tempfile::tempdir().unwrap();
+    let save = format!("save --cached -o {} {tag}", directory.path().join("app.tar").display());
+    expect(&world.cluster, &save, (1, "--with-recalled"));
+
+    no_blobs.lift();
+    world.restart_source();
+    let manifest = manifest_url(world.cluster.proxy_url(), &repaired);
+    wait::until(RECOVERY_MAX, "the registry", || http::get_bytes(&manifest).map(Some)).unwrap();
+    world.assert_pulls(&repaired);
+    wait_for(&world.cluster, &format!("explain {tag}"), " is cached for ");
+}
+
+#[test]
+fn first_pull_is_from_the_registry_whichever_cache_node_owns_the_tag() {
+    let world = World::start(|cluster, _| cluster.nodes(2));
+    let images = Vec::from_iter((0..12).map(|number| {
+        image("app")
+            .tag(&format!("v{number}"))
+            .layer(format!("{number}"))
+            .build()
+    }));
+    for image in &images {
+        world.source.push(image);
+        http::get_bytes(&manifest_url(&world.cluster.nodes()[0].url, image)).unwrap();
+    }
+    let report = world.cluster.kuik(&["pulls", &format!("{HOST}/a*:v*")]).unwrap();
+    let origins = Vec::from_iter(report["pulls"].as_array().unwrap().iter().map(|pull| &pull["from"]));
+    assert_eq!(origins, [&json!("registry"); 12]);
 }
 
 #[test]

@@ -197,7 +197,7 @@ impl Listing {
             only_copy: view::only_copy(state, &entry.reference)?.map(only_copy_report),
             in_store: !blobs.is_empty() && blobs_on_nodes.is_empty(),
         };
-        let recall = recalls::error_of(state, &entry.reference)?;
+        let recall = recalls::error_in_outage(state, &entry.reference, Some(&entry.digest))?;
         Ok(Listed {
             image,
             blobs_on_nodes,
