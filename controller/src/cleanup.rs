@@ -76,9 +76,13 @@ impl CleanupReport {
     fn note(&mut self, what: &str, error: &CleanupError) {
         let error = daemon::runtime::one_line(error);
         tracing::warn!(what, error, "cleanup step failed, continuing");
+        self.add_failure(format!("{what}: {error}"));
+    }
+
+    fn add_failure(&mut self, failure: String) {
         self.n_failures += 1;
         if self.failures.len() < FAILURES_MAX {
-            self.failures.push(format!("{what}: {error}"));
+            self.failures.push(failure);
         }
     }
 

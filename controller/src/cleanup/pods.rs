@@ -1,22 +1,27 @@
 //! Restores the original images of pods that wait for an image, before an uninstall, and reports the other pods that
-//! use kuik.
+//! use kuik. A recalled image is not restored, because the pod would then start it.
 
 use std::collections::BTreeSet;
 
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
+use proto::reason::Reason;
 
 use super::each::{for_each, release, retry_on_conflict};
-use super::{CleanupError, CleanupReport};
-use crate::crd::FINALIZER_POD_V1;
+use super::{CleanupError, CleanupReport, OBJECTS_DEADLINE, in_time};
+use crate::crd::{CachedImage, FINALIZER_POD_V1};
+use crate::image::Image;
 use crate::kubernetes::pod::{Pod, PodFacts, PodImage, PodKey, Proxies, Waiting, reduce, resource};
 use crate::plan::action::{Restoration, RestoredImage};
 use crate::reconciler::executor::restoring_patch;
+use crate::state::image_of;
 
 /// The result for one pod.
 enum PodOutcome {
     NotOurs,
     Restored,
+    /// A container waits for a recalled image.
+    Refused,
     /// It has rewritten images, and none of its containers waits for one.
     Runs {
         needs_proxy: bool,
@@ -49,33 +54,63 @@ pub(super) async fn restore_images(
     result: &mut CleanupReport,
     needing_proxy: &mut BTreeSet<String>,
 ) -> Result<(), CleanupError> {
+    let mut recalled = BTreeSet::new();
+    let listed = in_time(OBJECTS_DEADLINE, find_recalled(client, proxies, &mut recalled)).await;
+    result.step("list the recalled images", listed);
     let act = async |pod: Pod| {
         let pods: Api<Pod> = Api::namespaced_with(client.clone(), &pod.namespace().unwrap_or_default(), &resource());
-        retry_on_conflict(&pods, pod, async |pod| process(&pods, pod, proxies).await).await
+        retry_on_conflict(&pods, pod, async |pod| process(&pods, pod, proxies, &recalled).await).await
     };
-    let report = |name: String, outcome: Result<Option<PodOutcome>, CleanupError>| match outcome {
+    let report = |name: String, outcome: Result<Option<PodOutcome>, CleanupError>| {
+        match outcome {
         Ok(None | Some(PodOutcome::NotOurs)) => {}
         // The pod was listed again, because the list was restarted.
         Ok(Some(PodOutcome::Runs { .. })) if result.restored.contains(&name) => {}
         Ok(Some(PodOutcome::Restored)) => {
             result.restored.insert(name);
         }
+        Ok(Some(PodOutcome::Refused)) => result.add_failure(format!(
+            "pod {name}: it waits for a recalled image, and a new pod would get that image from its registry; change the \
+             image of the pod and of its workload"
+        )),
         Ok(Some(PodOutcome::Runs { needs_proxy })) => {
             needing_proxy.extend(needs_proxy.then(|| name.clone()));
             result.running.insert(name);
         }
         Err(error) => result.note(&format!("pod {name}"), &error),
+    }
     };
     for_each(&Api::<Pod>::all_with(client.clone(), &resource()), act, report).await
 }
 
-async fn process(pods: &Api<Pod>, pod: Pod, proxies: &Proxies) -> Result<PodOutcome, kube::Error> {
+/// Adds the images whose CachedImages say that they are recalled. Older kubelets show the error of a pull only briefly.
+async fn find_recalled(client: &Client, proxies: &Proxies, recalled: &mut BTreeSet<Image>) -> Result<(), CleanupError> {
+    let if_recalled = async |object: CachedImage| {
+        let mut conditions = object.status.iter().flat_map(|status| &status.conditions);
+        let is_recalled = conditions.any(|one| Reason::Recalled.is_in(&one.message));
+        Ok(image_of(&object, proxies.port).filter(|_| is_recalled))
+    };
+    let add = |_, image: Result<Option<Image>, CleanupError>| recalled.extend(image.ok().flatten());
+    for_each(&Api::all(client.clone()), if_recalled, add).await
+}
+
+async fn process(
+    pods: &Api<Pod>,
+    pod: Pod,
+    proxies: &Proxies,
+    recalled: &BTreeSet<Image>,
+) -> Result<PodOutcome, kube::Error> {
     let pod = release(pods, pod, FINALIZER_POD_V1).await?;
     let Some((key, facts)) = reduce(&pod, proxies) else {
         return Ok(PodOutcome::NotOurs);
     };
     if facts.finished || !facts.images.iter().any(|image| image.rewritten) {
         return Ok(PodOutcome::NotOurs);
+    }
+    let is_recalled =
+        |image: &PodImage| image.is_recalled || image.image.as_ref().is_some_and(|one| recalled.contains(one));
+    if waiting(&facts).any(is_recalled) {
+        return Ok(PodOutcome::Refused);
     }
     let Some(restoration) = restoration(&key, &facts) else {
         let needs_proxy = needs_proxy(&pod, proxies);
@@ -86,12 +121,13 @@ async fn process(pods: &Api<Pod>, pod: Pod, proxies: &Proxies) -> Result<PodOutc
     Ok(PodOutcome::Restored)
 }
 
+fn waiting(facts: &PodFacts) -> impl Iterator<Item = &PodImage> {
+    let images = facts.images.iter();
+    images.filter(|image| image.rewritten && image.waiting != Waiting::No)
+}
+
 fn restoration(key: &PodKey, facts: &PodFacts) -> Option<Restoration> {
-    let waiting = facts
-        .images
-        .iter()
-        .filter(|image| image.rewritten && image.waiting != Waiting::No);
-    let images: Vec<RestoredImage> = waiting.filter_map(RestoredImage::of).collect();
+    let images: Vec<RestoredImage> = waiting(facts).filter_map(RestoredImage::of).collect();
     (!images.is_empty()).then(|| Restoration {
         pod: key.clone(),
         uid: facts.uid.clone(),

@@ -1,6 +1,7 @@
 //! Pods that cannot pull, pull secrets, leader election and cleanup, against a real API server.
 
 use crate::kubernetes::support::TestCluster;
+use controller::crd::CachedImage;
 use controller::lease::Election;
 use daemon::shutdown::Shutdown;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
@@ -113,6 +114,44 @@ async fn pod_keeps_waiting_for_a_registry_on_its_node() {
         .unwrap();
     assert_eq!(images(&cluster.inside::<Pod>().get("local").await.unwrap()), [written]);
     cluster.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
+async fn cleanup_starts_no_pod_that_waits_for_a_recalled_image() {
+    let cluster = TestCluster::new("recalled").await;
+    let error = proto::recall::message(&oci::Digest::sha256(b"app"), "steals tokens");
+    for name in ["good", "says-so", "is-silent"] {
+        let (mut pod, mut status) = (rewritten(name), app_waits_side_runs());
+        pod["metadata"]["annotations"]["original-image-app"] = json!(format!("reg.io/{name}:1"));
+        pod["spec"]["containers"][0]["image"] = json!(format!("localhost:7439/reg.io/{name}:1"));
+        if name == "says-so" {
+            status["containerStatuses"][0]["state"]["waiting"]["message"] = json!(error);
+        }
+        cluster.create_in::<Pod>(pod).await;
+        cluster.pod_status(name, status).await;
+    }
+    let object = json!({"metadata": {"name": "silent"}, "spec": {"sourceImage": "reg.io/is-silent:1"}});
+    cluster.create::<CachedImage>(object).await;
+    let ready = json!({"type": "Ready", "status": "False", "reason": "Recalled", "message": error,
+        "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    let status = Patch::Merge(json!({"status": {"conditions": [ready]}}));
+    let objects = cluster.all::<CachedImage>();
+    objects
+        .patch_status("silent", &PatchParams::default(), &status)
+        .await
+        .unwrap();
+
+    let report = controller::clean_up(&cluster.controllers, cluster.config())
+        .await
+        .unwrap();
+    assert_eq!(report.restored, [format!("{}/good", cluster.namespace)].into());
+    for name in ["says-so", "is-silent"] {
+        let pod = cluster.inside::<Pod>().get(name).await.unwrap();
+        assert!(images(&pod)[0].starts_with("localhost:7439/"), "{name}");
+        let line = format!("{name}: it waits for a recalled image");
+        assert!(report.failures.iter().any(|one| one.contains(&line)), "{report:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
