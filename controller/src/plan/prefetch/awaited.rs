@@ -1,9 +1,8 @@
 //! Says whether a node has the images of the Prefetches that hold the startup taint.
 
 use jiff::Timestamp;
-use proto::reason::Reason;
 
-use super::lack::{ImageView, NodeView, PrefetchView};
+use super::lack::{NodeView, PrefetchView};
 use super::survey::message;
 use crate::state::State;
 
@@ -44,7 +43,7 @@ impl<'a> Awaited<'a> {
             let (image, lack) = view
                 .images
                 .iter()
-                .filter(|image| !is_recalled(view, image))
+                .filter(|image| !view.is_recalled(image.wanted))
                 .find_map(|image| Some((image, view.lack(node, image)?)))?;
             // The events of nodes are in the namespace `default`.
             if view.state.is_private(&image.wanted.image) {
@@ -65,8 +64,8 @@ impl<'a> Awaited<'a> {
             let Some(view) = self.views.iter().flatten().find(|view| view.wanted.name == *name) else {
                 return Some(format!("the Prefetch {name} is missing, paused or invalid"));
             };
-            let has_recall =
-                node.is_some_and(|node| view.selects(node)) && view.images.iter().any(|image| is_recalled(view, image));
+            let has_recall = node.is_some_and(|node| view.selects(node))
+                && view.images.iter().any(|image| view.is_recalled(image.wanted));
             has_recall.then(|| format!("the Prefetch {name} has a recalled image"))
         })
     }
@@ -84,9 +83,4 @@ impl<'a> Awaited<'a> {
         self.nodes
             .get(self.nodes.binary_search_by(|node| node.name.cmp(name)).ok()?)
     }
-}
-
-fn is_recalled(view: &PrefetchView<'_>, image: &ImageView<'_>) -> bool {
-    let cached = view.state.image_states.get(&image.wanted.image);
-    cached.is_some_and(|cached| Reason::Recalled.is_in(&cached.error))
 }

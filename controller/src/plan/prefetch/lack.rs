@@ -51,7 +51,7 @@ pub(super) struct ImageView<'a> {
     bytes: u64,
     /// Why no node may pull it now. Nodes pull only what the cache has, so they never wait for a source registry.
     pub(super) obstacle: Option<(Reason, String)>,
-    /// Whether a node that has the image may still have to pull: the tag may have moved, or has.
+    /// Whether a node that has the image may still have to pull: the tag may have moved, or has, or its image is recalled.
     pub(super) is_unconfirmed: bool,
 }
 
@@ -177,6 +177,11 @@ impl<'a> PrefetchView<'a> {
             .get(&self.state.prefetches.targets()[target].name)
     }
 
+    pub(super) fn is_recalled(&self, wanted: &WantedImage) -> bool {
+        let cached = self.state.image_states.get(&wanted.image);
+        cached.is_some_and(|cached| proto::reason::Reason::Recalled.is_in(&cached.error))
+    }
+
     fn image(&self, wanted: &'a WantedImage) -> ImageView<'a> {
         let cached = self.state.image_states.get(&wanted.image);
         let unconfirmed = cached
@@ -185,7 +190,7 @@ impl<'a> PrefetchView<'a> {
         ImageView {
             wanted,
             bytes: cached.map_or(0, |cached| cached.size_bytes.saturating_mul(DISK_FACTOR)),
-            is_unconfirmed: unconfirmed.is_some(),
+            is_unconfirmed: unconfirmed.is_some() || self.is_recalled(wanted),
             obstacle: obstacle(self.state, self.wanted, wanted).or(unconfirmed),
         }
     }

@@ -174,6 +174,21 @@ fn only_the_first_check_of_a_tag_is_waited_for_and_a_failed_check_is_reported() 
 }
 
 #[test]
+fn prefetch_of_a_recalled_image_is_incomplete_although_all_nodes_have_it() {
+    let mut world = World::new(1);
+    world.list_images("n0", &[A], 0);
+    world.apply("p", json!({"images": [A]}));
+    world.wait(3);
+    assert_eq!(world.summary("p"), "Ready 1/1 Prefetched");
+    world.cache(A, |image| {
+        image.set_phase(ImagePhase::Failed);
+        image.error = proto::recall::message(&oci::Digest::sha256(b"a"), "steals tokens");
+    });
+    assert_eq!(world.summary("p"), "Incomplete 1/1 NotCached");
+    assert!(world.status("p").conditions[0].message.contains("steals tokens"));
+}
+
+#[test]
 fn workloads_are_selected_and_each_spelling_is_pulled() {
     let mut world = World::new(1);
     world.cache(NGINX, |_| {});
