@@ -96,6 +96,10 @@ fn image_facts(catalog: Option<&Catalog>) -> Vec<Fact> {
         let text = format!("only the cache can still supply {images}: kuik images --only only-copy");
         facts.push(("only copies", text));
     }
+    if catalog.is_some_and(|catalog| catalog.rows.iter().any(|row| row.is_recalled())) {
+        let text = "pulls of recalled images fail, but nodes may still have them: kuik recall --list";
+        facts.push(("recalls", text.to_owned()));
+    }
     facts
 }
 

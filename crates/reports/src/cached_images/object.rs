@@ -138,13 +138,15 @@ impl CachedImage {
     pub(crate) fn as_private(&self) -> Option<Image> {
         let (image, served) = (self.image()?, self.status.digest.as_ref()?);
         let tag = self.status.tag.as_ref();
+        // A recalled image does not count as cached, but its replicas are still counted.
+        let has_replicas = self.replicas().is_some_and(|(replicas, _)| replicas > 0);
         Some(Image {
             repository: image.repository.to_string(),
             tag: image.manifest().tag().map(ToString::to_string).unwrap_or_default(),
             digest: image
                 .digest
                 .map_or_else(|| format!("sha256:{served}"), |digest| digest.to_string()),
-            complete: self.status.is_cached == Some(true),
+            complete: self.status.is_cached == Some(true) || self.is_recalled() && has_replicas,
             stale: self.status.available_upstream == Some(false),
             desired: true,
             private: true,
@@ -243,7 +245,7 @@ impl CachedImage {
             let only = TagVersion {
                 digest: image.digest,
                 since_ms: None,
-                cached: image.complete,
+                cached: image.complete && !self.is_recalled(),
             };
             return Some(TagHistory {
                 versions: vec![only],
@@ -332,6 +334,16 @@ mod tests {
                 .all(is_of)
         );
         assert!(!["nginx:1", "registry.test/nginx", "No Image"].into_iter().any(is_of));
+    }
+
+    #[test]
+    fn recalled_private_image_is_complete_but_no_choice_for_a_freeze() {
+        let ready = json!({"type": "Ready", "message": "sha256:a is recalled [Recalled]: why"});
+        let status =
+            json!({"phase": "ErrImagePull", "isCached": false, "digest": "a", "copies": "3/3", "conditions": [ready]});
+        let recalled = object(json!({"spec": {"sourceImage": "corp.test/app:1"}, "status": status}));
+        assert!(recalled.as_private().unwrap().complete);
+        assert!(!recalled.history().unwrap().versions[0].cached);
     }
 
     #[test]

@@ -115,7 +115,14 @@ impl Report {
                     .to_owned(),
             ];
         };
-        let (pods, nodes) = (&self.damage.pods, self.damage.nodes.values().flatten());
+        let (pods, listing) = (&self.damage.pods, self.damage.nodes.values().flatten());
+        // The status of a node lists a new image only after a while.
+        let pulling = self
+            .damage
+            .pulls
+            .iter()
+            .filter_map(|pull| pull.client.strip_prefix("node/"));
+        let nodes = listing.map(String::as_str).chain(pulling);
         let n_pods = |is_counted: fn(&&super::damage::Container) -> bool| {
             BTreeSet::from_iter(pods.iter().filter(is_counted).map(|one| &one.pod)).len() as u64
         };
@@ -300,4 +307,28 @@ fn write_lines(f: &mut fmt::Formatter<'_>, label: &str, lines: &[String]) -> fmt
         writeln!(f, "{label}and {} more, which -o wide lists", lines.len() - n_shown)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::pulls::Pull;
+
+    use super::*;
+
+    #[test]
+    fn node_that_has_pulled_an_image_counts_before_its_status_lists_the_image() {
+        let pulls = ["node/n1", "node/n2", "account/ci"].map(|client| {
+            let mut pull = Pull::default();
+            pull.client = client.to_owned();
+            pull
+        });
+        let damage = Damage {
+            nodes: [("sha256:a".to_owned(), ["n1".to_owned()].into())].into(),
+            pulls: pulls.into(),
+            clients: Clients::Pods { has_mirrors: false },
+            ..Damage::default()
+        };
+        let limits = Report::new(Inspection::default(), damage, Action::Recall).limits();
+        assert!(limits[0].starts_with("nodes keep their copies (2)"), "{limits:?}");
+    }
 }

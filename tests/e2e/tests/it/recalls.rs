@@ -95,6 +95,7 @@ fn deleted_image_is_supplied_to_nobody_until_its_recall_is_lifted() {
     expect(&world.cluster, &format!("explain {}", name(&bad)), (0, REASON));
     expect(&world.cluster, &format!("explain {}", bad.root()), (0, REASON));
     expect(&world.cluster, "images", (0, REASON));
+    expect(&world.cluster, "status", (0, "pulls of recalled images fail"));
     let only_copies = world.cluster.kuik(&["images", "--only", "only-copy"]).unwrap();
     assert_eq!(only_copies["images"], json!([]));
 
