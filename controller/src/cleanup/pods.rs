@@ -16,6 +16,9 @@ use crate::plan::action::{Restoration, RestoredImage};
 use crate::reconciler::executor::restoring_patch;
 use crate::state::image_of;
 
+const WAITS_FOR_RECALLED: &str = "it waits for a recalled image, and a new pod would get that image from its registry; \
+                                  change the image of the pod and of its workload";
+
 /// The result for one pod.
 enum PodOutcome {
     NotOurs,
@@ -63,22 +66,19 @@ pub(super) async fn restore_images(
     };
     let report = |name: String, outcome: Result<Option<PodOutcome>, CleanupError>| {
         match outcome {
-        Ok(None | Some(PodOutcome::NotOurs)) => {}
-        // The pod was listed again, because the list was restarted.
-        Ok(Some(PodOutcome::Runs { .. })) if result.restored.contains(&name) => {}
-        Ok(Some(PodOutcome::Restored)) => {
-            result.restored.insert(name);
+            Ok(None | Some(PodOutcome::NotOurs)) => {}
+            // The pod was listed again, because the list was restarted.
+            Ok(Some(PodOutcome::Runs { .. })) if result.restored.contains(&name) => {}
+            Ok(Some(PodOutcome::Restored)) => {
+                result.restored.insert(name);
+            }
+            Ok(Some(PodOutcome::Refused)) => result.add_failure(format!("pod {name}: {WAITS_FOR_RECALLED}")),
+            Ok(Some(PodOutcome::Runs { needs_proxy })) => {
+                needing_proxy.extend(needs_proxy.then(|| name.clone()));
+                result.running.insert(name);
+            }
+            Err(error) => result.note(&format!("pod {name}"), &error),
         }
-        Ok(Some(PodOutcome::Refused)) => result.add_failure(format!(
-            "pod {name}: it waits for a recalled image, and a new pod would get that image from its registry; change the \
-             image of the pod and of its workload"
-        )),
-        Ok(Some(PodOutcome::Runs { needs_proxy })) => {
-            needing_proxy.extend(needs_proxy.then(|| name.clone()));
-            result.running.insert(name);
-        }
-        Err(error) => result.note(&format!("pod {name}"), &error),
-    }
     };
     for_each(&Api::<Pod>::all_with(client.clone(), &resource()), act, report).await
 }
