@@ -158,8 +158,7 @@ async fn cached_images(
             Condition::Private => image.private,
         };
         let is_left_out = image.subject.is_some() && (arguments.no_signatures || !arguments.platform.is_empty());
-        let is_withheld = !arguments.with_recalled && inventory.recalled.contains(&image.name());
-        !is_left_out && !is_withheld && !image.removed && arguments.only.iter().all(holds)
+        !is_left_out && !image.removed && arguments.only.iter().all(holds)
     };
     let images = inventory
         .images
@@ -192,6 +191,7 @@ async fn cached_images(
         eprintln!("note: {}", hints::adapted(note));
     }
     let names = images.map(report::Image::name).chain(unconfirmed);
+    let names = names.filter(|name| arguments.with_recalled || !inventory.recalled.contains(name));
     names.map(|name| name.parse().map_err(Failure::failed)).collect()
 }
 

@@ -201,6 +201,32 @@ fn tag_is_rolled_back_or_repaired_and_the_evidence_stays_until_it_is_removed() {
 }
 
 #[test]
+fn good_version_of_a_recalled_tag_is_saved_if_only_the_cache_has_it() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let good = cached(&world, app("1", 1));
+    sleep(CHECK_EXPIRED);
+    let bad = cached(&world, app("1", 2));
+    wait_for(
+        &world.cluster,
+        &format!("history {}", name(&bad)),
+        "rollback returns here",
+    );
+    world.source.remove("app");
+    recall(&world.cluster, 0, &[bad.root().as_str()]);
+
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("all.tar");
+    expect(
+        &world.cluster,
+        &format!("save --cached -o {}", file.display()),
+        (0, "recalled images are left out"),
+    );
+    let archive = std::fs::read(&file).unwrap();
+    let is_saved = |image: Image| archive.windows(200_000).any(|part| part == image.largest_blob().1);
+    assert_eq!([good, bad].map(is_saved), [true, false]);
+}
+
+#[test]
 fn recall_by_tag_does_not_hit_the_good_image_after_a_rollback_or_during_a_cool_down() {
     let world = World::start(|cluster, _| cluster.nodes(1));
     let cluster = &world.cluster;
