@@ -44,7 +44,7 @@ const OBJECTS_DEADLINE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(500);
 /// Maximum number of failures that are listed; the others are only counted.
 const FAILURES_MAX: usize = 50;
-/// Maximum number of pods named in the event. The command's output names all pods.
+/// Maximum number of pods of one kind that the event names. The command's output names all running pods.
 const RUNNING_NAMED_MAX: usize = 10;
 
 /// Why a step of the cleanup failed.
@@ -77,6 +77,18 @@ impl CleanupReport {
         let error = daemon::runtime::one_line(error);
         tracing::warn!(what, error, "cleanup step failed, continuing");
         self.add_failure(format!("{what}: {error}"));
+    }
+
+    fn note_refused(&mut self, pods: &BTreeSet<String>) {
+        let named: Vec<&str> = pods.iter().take(RUNNING_NAMED_MAX).map(String::as_str).collect();
+        if !named.is_empty() {
+            self.add_failure(format!(
+                "{} pods keep their rewritten images and will not start, because kuik has refused an image as recalled; \
+                 give their workloads a good image, then recreate the pods: {}",
+                pods.len(),
+                named.join(", ")
+            ));
+        }
     }
 
     fn add_failure(&mut self, failure: String) {
@@ -115,14 +127,15 @@ pub async fn clean_up_extended(client: &Client, config: &ExtendedConfig) -> Resu
     let stopped = in_time(STOP_DEADLINE, stop(&deployments, &controllers)).await;
     result.step("stop the controllers", stopped);
     let proxies = Proxies::of(config);
-    let mut needing_proxy = BTreeSet::new();
-    let restoring = pods::restore_images(client, &proxies, &mut result, &mut needing_proxy);
+    let (mut needing_proxy, mut refused) = (BTreeSet::new(), BTreeSet::new());
+    let restoring = pods::restore_images(client, &proxies, &mut result, (&mut needing_proxy, &mut refused));
     let (restored, untainted) = tokio::join!(
         in_time(PODS_DEADLINE, restoring),
         in_time(PODS_DEADLINE, untaint_all(client, taint)),
     );
     result.step("remove the startup taint from all nodes", untainted);
     result.step("restore the original images of all pods", restored);
+    result.note_refused(&refused);
     release_all::<CachedImage>(client, FINALIZER_CACHED_IMAGE_V1, &mut result).await;
     release_all::<Repository>(client, FINALIZER_REPOSITORY_V1, &mut result).await;
     if config.certificates == Certificates::Own {

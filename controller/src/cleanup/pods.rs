@@ -16,9 +16,6 @@ use crate::plan::action::{Restoration, RestoredImage};
 use crate::reconciler::executor::restoring_patch;
 use crate::state::image_of;
 
-const WAITS_FOR_RECALLED: &str = "it waits for a recalled image, and a new pod would get that image from its registry; \
-                                  change the image of the pod and of its workload";
-
 /// The result for one pod.
 enum PodOutcome {
     NotOurs,
@@ -49,13 +46,13 @@ fn needs_proxy(pod: &Pod, proxies: &Proxies) -> bool {
     is_staying && reduce(pod, proxies).is_some_and(|(_, facts)| !facts.finished && facts.images.iter().any(pulls_again))
 }
 
-/// Processes all pods. After an error or a timeout, `result` and `needing_proxy` contain the pods that were already
-/// processed.
+/// Processes all pods. `refused` gets the pods that wait for a recalled image. After an error or a timeout, `result` and
+/// the two sets contain the pods that were already processed.
 pub(super) async fn restore_images(
     client: &Client,
     proxies: &Proxies,
     result: &mut CleanupReport,
-    needing_proxy: &mut BTreeSet<String>,
+    (needing_proxy, refused): (&mut BTreeSet<String>, &mut BTreeSet<String>),
 ) -> Result<(), CleanupError> {
     let mut recalled = BTreeSet::new();
     let listed = in_time(OBJECTS_DEADLINE, find_recalled(client, proxies, &mut recalled)).await;
@@ -72,7 +69,7 @@ pub(super) async fn restore_images(
             Ok(Some(PodOutcome::Restored)) => {
                 result.restored.insert(name);
             }
-            Ok(Some(PodOutcome::Refused)) => result.add_failure(format!("pod {name}: {WAITS_FOR_RECALLED}")),
+            Ok(Some(PodOutcome::Refused)) => _ = refused.insert(name),
             Ok(Some(PodOutcome::Runs { needs_proxy })) => {
                 needing_proxy.extend(needs_proxy.then(|| name.clone()));
                 result.running.insert(name);

@@ -149,8 +149,10 @@ async fn cleanup_starts_no_pod_that_waits_for_a_recalled_image() {
     for name in ["says-so", "is-silent"] {
         let pod = cluster.inside::<Pod>().get(name).await.unwrap();
         assert!(images(&pod)[0].starts_with("localhost:7439/"), "{name}");
-        let line = format!("{name}: it waits for a recalled image");
-        assert!(report.failures.iter().any(|one| one.contains(&line)), "{report:?}");
+        assert!(
+            report.n_failures == 1 && report.failures[0].contains(name),
+            "{report:?}"
+        );
     }
 }
 
