@@ -93,7 +93,10 @@ async fn resolve(recalls: &Recalls, sources: &Sources, name: &str) -> Result<Res
         (Some(cached), Ok(head)) if head.digest != cached => {
             moved(format!("from {cached} in the cache to {} at its registry", head.digest))
         }
-        (Some(cached), Err(_)) if let Some(held) = history.held_back => {
+        (Some(cached), _)
+            if !is_recalled(&cached)
+                && let Some(held) = history.held_back =>
+        {
             moved(format!("from {cached} to {}, which is held back", held.digest))
         }
         (Some(cached), _) => Ok(cached),

@@ -85,7 +85,16 @@ impl Listing {
         let errors = by_name
             .iter()
             .filter_map(|(name, object)| Some((name.clone(), object.error()?.to_owned())));
-        self.failed.extend(errors);
+        for (name, error) in errors {
+            // The object of a recalled tag has the error of its new image, but the row describes the recalled image.
+            if self
+                .failed
+                .get(&name)
+                .is_none_or(|known| !Reason::Recalled.is_in(known))
+            {
+                self.failed.insert(name, error);
+            }
+        }
         let images = std::mem::take(&mut self.images);
         let unlisted = if self.is_truncated {
             Vec::new()

@@ -163,6 +163,21 @@ fn worst_outlook_comes_first_with_its_reason() {
 }
 
 #[test]
+fn tag_stays_recalled_if_its_new_image_cannot_be_fetched() {
+    let (name, mut listing) = (
+        "a.test/app:1",
+        Listing::of(vec![answer("node-0", Ok(page(Vec::new())))]),
+    );
+    let mut report = page(vec![image(name)]);
+    let error = proto::recall::message(&oci::Digest::sha256(b"old"), "steals tokens");
+    report.failed.insert(name.to_owned(), error);
+    listing.add(report);
+    let status = json!({"phase": "ErrImagePull", "conditions": [{"type": "Ready", "message": "no space"}]});
+    let object: CachedImage = serde_json::from_value(object(name, status)).unwrap();
+    assert!(listing.join(Some(&[object])).rows[0].is_recalled());
+}
+
+#[test]
 fn cached_images_that_the_nodes_do_not_report_are_listed_as_private() {
     let digest = "a".repeat(64);
     let cached = |image: &str| {

@@ -135,7 +135,7 @@ impl Report {
         };
         [
             (n_running > 0).then(|| format!("running pods go on ({n_running}): stop them, and rotate the secrets that they can read")),
-            (n_nodes > 0).then(|| format!("nodes keep their copies ({n_nodes}), and start new pods from them without a pull")),
+            (n_nodes > 0).then(|| format!("nodes keep their copies (up to {n_nodes}), and start new pods from them without a pull")),
             Some(format!("pods that are not rewritten pull from the registry{direct}, as all new pods do while the webhook or the cache is down or the API server is slow")),
             has_mirrors.then(|| "the container runtimes use kuik as a mirror, and turn to the registry when kuik refuses".to_owned()),
         ]
@@ -272,10 +272,12 @@ fn way_out(name: &str, history: TagHistory, recalled: &Digest) -> Option<String>
             command.replace("DIGEST", digest)
         )
     };
-    let (freeze, none) = (
-        format!("freeze {name} --at DIGEST"),
-        format!("{name} has no earlier image in the cache"),
-    );
+    let freeze = format!("freeze {name} --at DIGEST");
+    let none = if versions.iter().any(|version| version.cached) {
+        format!("{name} has no earlier image in the cache (kuik history lists later ones)")
+    } else {
+        format!("{name} has no earlier image in the cache")
+    };
     let mut way_out = match (history.previous(), history.earlier_cached(), held_back) {
         (Ok(previous), ..) => offer("an earlier", previous, &format!("rollback {name}")),
         (_, Some(earlier), _) => offer("an earlier", earlier, &freeze),
@@ -329,6 +331,6 @@ mod tests {
             ..Damage::default()
         };
         let limits = Report::new(Inspection::default(), damage, Action::Recall).limits();
-        assert!(limits[0].starts_with("nodes keep their copies (2)"), "{limits:?}");
+        assert!(limits[0].starts_with("nodes keep their copies (up to 2)"), "{limits:?}");
     }
 }
