@@ -97,7 +97,8 @@ fn image_facts(catalog: Option<&Catalog>) -> Vec<Fact> {
         facts.push(("only copies", text));
     }
     if catalog.is_some_and(|catalog| catalog.rows.iter().any(|row| row.is_recalled())) {
-        let text = "pulls of recalled images fail, but nodes may still have them: kuik recall --list";
+        let text =
+            "pulls of recalled images fail at the cache, but nodes may have them or bypass it: kuik recall --list";
         facts.push(("recalls", text.to_owned()));
     }
     facts
