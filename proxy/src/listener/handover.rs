@@ -48,6 +48,9 @@ enum Phase {
     Settling {
         pause: Duration,
         by: Instant,
+        /// The index and the address of the last probe. If this proxy got too little CPU time, the probe has timed out
+        /// in this proxy's own queue.
+        probe: Option<(SocketIndex, SocketAddr)>,
     },
     Over,
 }
@@ -73,7 +76,7 @@ impl Handover {
         if self.shared {
             self.probe(SocketIndex(0))
         } else {
-            Phase::settling(QUIET_WITHOUT_HANDOVER, CLOSE_MAX)
+            Phase::closing()
         }
     }
 
@@ -83,7 +86,7 @@ impl Handover {
             Ok(probe) => Phase::Probing(index, probe),
             Err(error) => {
                 tracing::warn!(%error, "handover failed, closing the listener");
-                Phase::settling(QUIET_WITHOUT_HANDOVER, CLOSE_MAX)
+                Phase::closing()
             }
         }
     }
@@ -93,15 +96,26 @@ impl Handover {
         if index == SocketIndex(0) {
             self.probe(SocketIndex(1))
         } else {
-            Phase::settling(QUIET_WITHOUT_HANDOVER, CLOSE_MAX)
+            Phase::closing()
         }
     }
 }
 
 impl Phase {
-    fn settling(pause: Duration, limit: Duration) -> Self {
-        let by = Instant::now() + limit;
-        Self::Settling { pause, by }
+    fn handing_over(index: SocketIndex, probe: &Probe) -> Self {
+        Self::Settling {
+            pause: QUIET_AFTER_HANDOVER,
+            by: Instant::now() + HANDOVER_MAX,
+            probe: Some((index, probe.from)),
+        }
+    }
+
+    fn closing() -> Self {
+        Self::Settling {
+            pause: QUIET_WITHOUT_HANDOVER,
+            by: Instant::now() + CLOSE_MAX,
+            probe: None,
+        }
     }
 }
 
@@ -153,13 +167,19 @@ impl Incoming for Handover {
                         },
                         () = &mut probe.answered => {
                             tracing::info!("handing over to another proxy");
-                            Phase::settling(QUIET_AFTER_HANDOVER, HANDOVER_MAX)
+                            Phase::handing_over(index, probe)
                         }
                     }
                 }
-                Phase::Settling { pause, by } => {
+                Phase::Settling { pause, by, probe } => {
                     let until = (Instant::now() + *pause).min(*by);
                     match timeout_at(until, self.listener.accept()).await {
+                        Ok(Ok((_ours, from)))
+                            if let Some((index, address)) = *probe
+                                && from == address =>
+                        {
+                            self.probe_returned(index)
+                        }
                         Ok(Ok((stream, _client))) => return Some(stream),
                         Ok(Err(error)) => {
                             pause_after(&error).await;
@@ -180,4 +200,35 @@ impl Incoming for Handover {
 async fn pause_after(error: &io::Error) {
     tracing::debug!(%error, "accept failed");
     sleep(ACCEPT_RETRY_DELAY).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::listener::BoundSocket;
+
+    fn listen(address: SocketAddr) -> TcpListener {
+        BoundSocket::bind(address, true).unwrap().listen().unwrap()
+    }
+
+    #[tokio::test]
+    async fn proxy_that_gets_no_cpu_time_during_its_probe_does_not_hand_over_to_itself() {
+        let old = listen("127.0.0.1:0".parse().unwrap());
+        let address = old.local_addr().unwrap();
+        let _queued = [(); 64].map(|()| std::net::TcpStream::connect(address).unwrap());
+        let new = listen(address);
+
+        let mut old = Handover::new(old, true);
+        old.accept_last().await.unwrap();
+        sleep(ANSWER_DEADLINE).await;
+        while old.accept_last().await.is_some() {}
+
+        let client = TcpStream::connect(address).await.unwrap().local_addr().unwrap();
+        let is_accepted = async { while new.accept().await.unwrap().1 != client {} };
+        let is_accepted = timeout(HANDOVER_MAX, is_accepted).await.is_ok();
+        assert!(
+            is_accepted,
+            "the connection waits at the listener that is about to close"
+        );
+    }
 }

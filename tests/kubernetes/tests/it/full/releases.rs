@@ -21,13 +21,24 @@ const BY_HAND: [&str; 4] = [
     "registry.updateStrategy.type=OnDelete",
 ];
 
+/// Installs a release with [`traffic::BUSY_NODES`]. If a proxy of 0.3.0 or earlier gets no CPU time for a second while it
+/// hands over its port, it can reset connections.
+fn install_for_traffic(fixture: &Fixture, release: (&str, Installer), values: &[&str]) -> Kuik {
+    let values = [values, &traffic::BUSY_NODES].concat();
+    fixture.must(Kuik::install_released(
+        fixture.cluster(),
+        fixture.image(),
+        release,
+        &values,
+    ))
+}
+
 #[test]
 #[ignore = "long: 570 s, needs the test cluster and earlier releases"]
 fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
-    let installed = Kuik::install_released(fixture.cluster(), fixture.image(), FIRST_RELEASE, &BY_HAND);
-    let kuik = fixture.must(installed);
+    let kuik = install_for_traffic(&fixture, FIRST_RELEASE, &BY_HAND);
     let tally = fixture.must(traffic::during(&fixture, "release", || {
         let cluster = fixture.cluster();
         kuik.upgrade(cluster, &BY_HAND, READY)?;
@@ -58,12 +69,7 @@ fn upgrade_with_the_source_down(commit: &str) {
     fixture.remove_kuik();
     let cluster = fixture.cluster();
     let values = [&VOLUMES[..], &traffic::BUSY_NODES].concat();
-    let kuik = fixture.must(Kuik::install_released(
-        cluster,
-        fixture.image(),
-        (commit, Installer::Helm3),
-        &values,
-    ));
+    let kuik = install_for_traffic(&fixture, (commit, Installer::Helm3), &VOLUMES);
     let tally = fixture.must(traffic::during(&fixture, &format!("from-{commit}"), || {
         fixture.infra().stop_sources()?;
         kuik.upgrade(cluster, &values, READY)
@@ -98,12 +104,7 @@ fn upgrade_and_roll_back_with_helm_4(commit: &str) {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let cluster = fixture.cluster();
-    fixture.must(Kuik::install_released(
-        cluster,
-        fixture.image(),
-        (commit, Installer::Helm4),
-        &VOLUMES,
-    ));
+    install_for_traffic(&fixture, (commit, Installer::Helm4), &VOLUMES);
     let images = [cached_image(&fixture, &format!("before-{commit}"))];
     let tally = fixture.must(traffic::during(&fixture, &format!("during-{commit}"), || {
         Installer::Helm4.install(cluster, fixture.image(), &VOLUMES)?;
@@ -123,8 +124,7 @@ fn upgrade_and_roll_back_with_helm_4(commit: &str) {
 fn cache_nodes_without_volumes_are_upgraded_from_the_first_release() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
-    let installed = Kuik::install_released(fixture.cluster(), fixture.image(), FIRST_RELEASE, &NO_VOLUMES);
-    let kuik = fixture.must(installed);
+    let kuik = install_for_traffic(&fixture, FIRST_RELEASE, &NO_VOLUMES);
     let images = ["old-1", "old-2"].map(|name| cached_image(&fixture, name));
     let pod = &fixture.must(pods_of(fixture.cluster(), "registry"))[0];
     let before = fixture.must(status_of(&fixture, pod));
