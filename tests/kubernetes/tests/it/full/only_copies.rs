@@ -25,7 +25,10 @@ fn only_copy_outlives_its_expiry_and_makes_room_for_a_pod_after_a_warning() {
         "--set=registry.env[0].name=KUIK_SHORT_TIMERS,registry.env[0].value=short",
     ]);
     fixture.must(expire_and_evict(&fixture));
-    fixture.must(fixture.cluster().kubectl(&["delete", "pods,events", "--all"]));
+    fixture.must(fixture.cluster().kubectl(&["delete", "pods", "--all"]));
+    // With `--all`, kubectl would take minutes for the thousands of events that earlier tests may have left.
+    let events = "--raw=/api/v1/namespaces/default/events";
+    fixture.must(fixture.cluster().kubectl(&["delete", events]));
     fixture.remove_kuik();
 }
 
