@@ -46,6 +46,13 @@ async fn pull_secret_leads_to_a_grant_and_node_access() {
         ("user", "canary-password")
     );
     assert_eq!(credential.origin, format!("{}/pull", cluster.namespace));
+    // A node can get its access before the complete list is sent.
+    let sent = |received: &Received| (received.n_complete_node_access > 0).then_some(());
+    cluster
+        .until("the first leader sends all node access", async || {
+            cluster.cache_node.received(sent)
+        })
+        .await;
     cluster.switch_leader().await;
     let sent_again = async || {
         cluster
