@@ -25,7 +25,7 @@ use crate::pull::source_checks::SourceChecks;
 use crate::worker::{Next, Worker, WorkerError};
 
 /// The pause after a scan of all images, as a multiple of the scan's duration. The shorter pause applies while nodes
-/// need space, unless the previous scan found nothing to evict for them.
+/// need space; see [`share_for_space`].
 const SCAN_SHARE: u32 = 100;
 const URGENT_SCAN_SHARE: u32 = 5;
 
@@ -67,6 +67,18 @@ struct LastScan {
     n_released: u64,
     /// The nodes that needed space. Cleared once images to evict were found for them.
     short: Vec<(Ordinal, EvictionRequest)>,
+    /// The value of [`LastScan::n_futile`] for the previous scan.
+    n_futile_before: u32,
+}
+
+impl LastScan {
+    /// Returns how many scans in a row, up to this one, have found nothing to evict for the nodes that needed space.
+    fn n_futile(&self) -> u32 {
+        if self.short.is_empty() {
+            return 0;
+        }
+        self.n_futile_before.saturating_add(1)
+    }
 }
 
 impl Collector {
@@ -183,9 +195,7 @@ impl Term {
             return Ok(());
         }
         let has_paused = |share: u32| last.ended_at.elapsed() >= last.duration * share;
-        let was_futile = !last.short.is_empty();
-        let is_ready = has_paused(if was_futile { SCAN_SHARE } else { URGENT_SCAN_SHARE });
-        let short = if is_ready {
+        let short = if has_paused(share_for_space(last.n_futile())) {
             requests.take_short(n_nodes)
         } else {
             Vec::new()
@@ -232,6 +242,7 @@ impl Term {
         let (duration, n_short) = (began_at.elapsed(), short.len());
         tracing::debug!(?duration, n_images = inventory.n_images(), n_short, "images scanned");
         let duration = duration.min(self.last_scan.as_ref().map_or(duration, |last| last.duration * 2));
+        let n_futile_before = self.last_scan.as_ref().map_or(0, LastScan::n_futile);
         // If `kuik gc` has more removed images to delete than one scan returns, `None` makes the next scan due at once.
         self.last_scan = (!is_gc || !inventory.has_more_removed()).then(|| LastScan {
             ended_at: Instant::now(),
@@ -239,6 +250,7 @@ impl Term {
             n_images: inventory.n_images() as u64,
             n_released,
             short,
+            n_futile_before,
         });
         if inventory.delayed_through_s() > recorded_delay_s {
             self.runs.record_delay(inventory.delayed_through_s()).await?;
@@ -291,6 +303,14 @@ impl Term {
     }
 }
 
+/// Returns the pause before a scan for nodes that need space, as a multiple of the last scan's duration. The pause
+/// doubles with each scan that has found nothing to evict. The first such scan may only have met a short outage of a
+/// registry, and the longest pause would then leave a large cache without space for minutes.
+fn share_for_space(n_futile: u32) -> u32 {
+    let factor = 2_u32.saturating_pow(n_futile);
+    URGENT_SCAN_SHARE.saturating_mul(factor).min(SCAN_SHARE)
+}
+
 /// Runs `read` on a thread for blocking work, so that it does not delay the threads that serve pulls.
 pub(super) async fn off_thread<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
@@ -299,5 +319,16 @@ pub(super) async fn off_thread<T: Send + 'static>(
         Ok(result) => Ok(result?),
         Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
         Err(error) => Err(WorkerError::Other(error.into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_grows_gradually_while_scans_find_nothing_to_evict() {
+        let shares = [0, 1, 2, 3, 4, 5, u32::MAX].map(share_for_space);
+        assert_eq!(shares, [5, 10, 20, 40, 80, 100, 100]);
     }
 }
