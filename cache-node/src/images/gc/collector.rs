@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use futures::future::join_all;
 use meta::{FeatureLevel, ReadError, RemovalReason, view};
 use oci::Digest;
@@ -25,7 +26,7 @@ use crate::pull::source_checks::SourceChecks;
 use crate::worker::{Next, Worker, WorkerError};
 
 /// The pause after a scan of all images, as a multiple of the scan's duration. The shorter pause applies while nodes
-/// need space; see [`share_for_space`].
+/// need space; see [`pause_for_space`].
 const SCAN_SHARE: u32 = 100;
 const URGENT_SCAN_SHARE: u32 = 5;
 
@@ -195,7 +196,7 @@ impl Term {
             return Ok(());
         }
         let has_paused = |share: u32| last.ended_at.elapsed() >= last.duration * share;
-        let short = if has_paused(share_for_space(last.n_futile())) {
+        let short = if last.ended_at.elapsed() >= pause_for_space(last.duration, last.n_futile()) {
             requests.take_short(n_nodes)
         } else {
             Vec::new()
@@ -303,12 +304,11 @@ impl Term {
     }
 }
 
-/// Returns the pause before a scan for nodes that need space, as a multiple of the last scan's duration. The pause
+/// Returns the pause before a scan for nodes that need space, from the last scan's duration. The pause
 /// doubles with each scan that has found nothing to evict. The first such scan may only have met a short outage of a
 /// registry, and the longest pause would then leave a large cache without space for minutes.
-fn share_for_space(n_futile: u32) -> u32 {
-    let factor = 2_u32.saturating_pow(n_futile);
-    URGENT_SCAN_SHARE.saturating_mul(factor).min(SCAN_SHARE)
+fn pause_for_space(scan: Duration, n_futile: u32) -> Duration {
+    Backoff::new(scan * URGENT_SCAN_SHARE, scan * SCAN_SHARE).pause(n_futile.saturating_add(1))
 }
 
 /// Runs `read` on a thread for blocking work, so that it does not delay the threads that serve pulls.
@@ -328,7 +328,7 @@ mod tests {
 
     #[test]
     fn pause_grows_gradually_while_scans_find_nothing_to_evict() {
-        let shares = [0, 1, 2, 3, 4, 5, u32::MAX].map(share_for_space);
+        let shares = [0, 1, 2, 3, 4, 5, u32::MAX].map(|n| pause_for_space(Duration::from_secs(1), n).as_secs());
         assert_eq!(shares, [5, 10, 20, 40, 80, 100, 100]);
     }
 }
