@@ -157,7 +157,9 @@ impl Source {
 
     /// Lets the registry send a wrong byte in each blob, until the fault is lifted.
     pub(crate) fn begin_lying(&self) -> FaultHandle {
-        self.registry().fault(On::blobs(), Fault::FlipByte { at: 100 })
+        // Only the newest matching fault applies, and the checks of a full cache must still find the layers lost.
+        let downloads = On::blobs().method(http::Method::GET);
+        self.registry().fault(downloads, Fault::FlipByte { at: 100 })
     }
 
     /// Returns all images so far, in the order of their numbers.
