@@ -12,7 +12,9 @@ const HUNG_NODE: Duration = Duration::from_millis(2200);
 const LOST_CONNECTION: Duration = Duration::from_secs(6);
 const HUNG_DISK: Duration = Duration::from_secs(5);
 const HUNG_SOURCE: Duration = Duration::from_millis(1800);
-const STORM: Duration = Duration::from_secs(2);
+/// A storm takes both cores. With programs of the dev profile, any request at its start waits for up to two seconds, and each
+/// further request of the pull for up to one.
+const STORM: Duration = Duration::from_secs(4);
 
 pub(super) fn of_cached_images(history: &History, promise: Promise) -> Vec<Violation> {
     let judge = |pull: &Pull| {
@@ -79,7 +81,7 @@ mod tests {
     fn cached_pull_may_take_only_what_its_faults_cost() {
         let no_source = (Kind::SourceUnreachable, &[][..]);
         assert_eq!(allowed_seconds(true, &[]), Some(2));
-        assert_eq!(allowed_seconds(true, &[(Kind::Storm, &[])]), Some(4));
+        assert_eq!(allowed_seconds(true, &[(Kind::Storm, &[])]), Some(6));
         assert_eq!(allowed_seconds(true, &[(Kind::Pause, &[0]), no_source]), Some(6));
         assert_eq!(allowed_seconds(true, &[(Kind::Drip, &[0])]), Some(16));
         assert_eq!(allowed_seconds(true, &[(Kind::Delay, &[0])]), Some(12));
