@@ -12,6 +12,7 @@ const HUNG_NODE: Duration = Duration::from_millis(2200);
 const LOST_CONNECTION: Duration = Duration::from_secs(6);
 const HUNG_DISK: Duration = Duration::from_secs(5);
 const HUNG_SOURCE: Duration = Duration::from_millis(1800);
+const BROKEN_RANGES: Duration = Duration::from_secs(2);
 /// A storm takes both cores. With programs of the dev profile, any request at its start waits for up to two seconds, and each
 /// further request of the pull for up to one.
 const STORM: Duration = Duration::from_secs(4);
@@ -44,6 +45,7 @@ fn cost(fault: &InjectedFault, pull: &Pull) -> Duration {
         (Kind::Drip, _) => until_end + LOST_CONNECTION,
         (Kind::PacketLoss | Kind::Delay | Kind::Starved, _) => until_end + HUNG_NODE,
         (Kind::HungDisk, _) => HUNG_DISK,
+        (Kind::BrokenRanges, _) => BROKEN_RANGES,
         (Kind::ReplaceAll, _) => HUNG_NODE + HUNG_SOURCE,
         (_, Scope::OneNode | Scope::Majority | Scope::AllNodes | Scope::Highest) => HUNG_NODE,
         (_, Scope::Source) => HUNG_SOURCE,
@@ -82,6 +84,7 @@ mod tests {
         let no_source = (Kind::SourceUnreachable, &[][..]);
         assert_eq!(allowed_seconds(true, &[]), Some(2));
         assert_eq!(allowed_seconds(true, &[(Kind::Storm, &[])]), Some(6));
+        assert_eq!(allowed_seconds(true, &[(Kind::BrokenRanges, &[])]), Some(4));
         assert_eq!(allowed_seconds(true, &[(Kind::Pause, &[0]), no_source]), Some(6));
         assert_eq!(allowed_seconds(true, &[(Kind::Drip, &[0])]), Some(16));
         assert_eq!(allowed_seconds(true, &[(Kind::Delay, &[0])]), Some(12));
