@@ -25,7 +25,7 @@ const N_IMAGES: usize = 10;
 fn full_volumes_are_upgraded_rolled_back_and_upgraded_again() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
-    let upgraded = fixture.must(upgrade_twice(&fixture, SMALL_VOLUMES, || Ok(())));
+    let upgraded = fixture.must(upgrade_twice(&fixture, SMALL_VOLUMES, None));
     let n_others = |listed: &[String]| upgraded.others.iter().filter(|image| listed.contains(image)).count();
     let (n_before, n_after) = (n_others(&upgraded.listed_before), n_others(&upgraded.listed));
     println!("{n_before} unpinned images before the upgrades, and {n_after} after them");
@@ -45,12 +45,7 @@ fn full_disks_with_an_object_store_are_upgraded_rolled_back_and_upgraded_again()
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let (cluster, store) = (fixture.cluster(), fixture.must(Store::new(&fixture)));
-    let install_store = || store.install(&fixture);
-    let upgraded = fixture.must(upgrade_twice(&fixture, object_store::VALUES, install_store));
-    // The traffic ends by deleting all pods, including the store's. Its data stays on the node.
-    fixture.must(cluster.kubectl(&["delete", "pod", "store", "--ignore-not-found"]));
-    fixture.must(store.start(cluster));
-    fixture.must(object_store::wait_saved(cluster));
+    let upgraded = fixture.must(upgrade_twice(&fixture, object_store::VALUES, Some(&store)));
     fixture.must(pull_without_sources(
         &fixture,
         &[upgraded.kept, upgraded.others].concat(),
@@ -71,7 +66,7 @@ struct Upgraded {
     listed_before: Vec<String>,
 }
 
-fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce() -> Result<()>) -> Result<Upgraded> {
+fn upgrade_twice(fixture: &Fixture, settings: &str, store: Option<&Store>) -> Result<Upgraded> {
     let cluster = fixture.cluster();
     let release = Release::of(FOURTH_RELEASE)?;
     // Many users begin their values file as a copy of the chart's.
@@ -79,7 +74,9 @@ fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce()
     let values = ["--values", &file.to_string_lossy(), "--set", settings];
     let values = [&values[..], &traffic::BUSY_NODES].concat();
     let kuik = Kuik::install_released(cluster, fixture.image(), (FOURTH_RELEASE, Installer::Helm3), &values)?;
-    after_install()?;
+    if let Some(store) = store {
+        store.install(fixture)?;
+    }
     let mut kept = vec![pin(fixture, &release, "pinned")?, only_copy(fixture, &release)?];
     let fill = (0..N_IMAGES).map(|number| pull(fixture, &format!("old-{number}")));
     let others = fill.collect::<Result<Vec<_>>>()?;
@@ -100,6 +97,13 @@ fn upgrade_twice(fixture: &Fixture, settings: &str, after_install: impl FnOnce()
     tally.check()?;
     tally.check_speed()?;
     tally.check_all_rewritten()?;
+    // The traffic ends by deleting all pods, including the object store's. Its data stays on the node, but the images that
+    // only the object store has are not listed as complete until it is back.
+    if let Some(store) = store {
+        cluster.kubectl(&["delete", "pod", "store", "--ignore-not-found"])?;
+        store.start(cluster)?;
+        object_store::wait_saved(cluster)?;
+    }
 
     let fields = json_fields(&kept[0], |arguments| cluster.kubectl_kuik(arguments))?;
     let missing: Vec<_> = released_fields.difference(&fields).collect();
