@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use kubernetes_e2e::{Fixture, Installer, Kuik, Release, Source};
+use kubernetes_e2e::{Fixture, Installer, Kuik, Release, Source, wait};
 use serde_json::Value;
 
 use crate::full::backup::wait_complete;
@@ -103,6 +103,12 @@ fn upgrade_twice(fixture: &Fixture, settings: &str, store: Option<&Store>) -> Re
         cluster.kubectl(&["delete", "pod", "store", "--ignore-not-found"])?;
         store.start(cluster)?;
         object_store::wait_saved(cluster)?;
+        // Each cache node notices by itself that the object store is back.
+        wait::until(READY, "the images in the object store to be listed", || {
+            let listed = list()?;
+            ensure!(kept.iter().all(|image| listed.contains(image)), "{listed:?}");
+            Ok(Some(()))
+        })?;
     }
 
     let fields = json_fields(&kept[0], |arguments| cluster.kubectl_kuik(arguments))?;
