@@ -21,6 +21,8 @@ pub(super) struct Parallelism {
     /// The rate with half as many connections, while the current number is on trial.
     rate_before: Option<f64>,
     n_failed_trials: u32,
+    /// The sample with which the last trial failed, until the next trial begins.
+    trial_failed: Option<Sample>,
     /// The next measurement begins with the first sample from this time on.
     measures_from: Instant,
     first_sample: Option<Sample>,
@@ -35,12 +37,19 @@ pub(super) struct Sample {
     pub(super) waited: Duration,
 }
 
+impl Sample {
+    fn rate_since(self, earlier: Self) -> f64 {
+        self.arrived_bytes.saturating_sub(earlier.arrived_bytes) as f64 / (self.at - earlier.at).as_secs_f64()
+    }
+}
+
 impl Parallelism {
     pub(super) fn new(measures_from: Instant) -> Self {
         Self {
             n_connections: 1,
             rate_before: None,
             n_failed_trials: 0,
+            trial_failed: None,
             measures_from,
             first_sample: None,
         }
@@ -73,18 +82,62 @@ impl Parallelism {
             return self.n_connections;
         }
         self.first_sample = None;
-        let rate = n_bytes as f64 / time.as_secs_f64();
+        let rate = sample.rate_since(first);
         // If one connection keeps the hash or the disk busy, more connections would only add work.
         let is_busy = self.n_connections == 1 && sample.waited - first.waited < time / 3;
         if self.rate_before.take().is_some_and(|before| rate < GAIN_MIN * before) {
             self.n_connections /= 2;
             self.n_failed_trials += 1;
+            self.trial_failed = Some(sample);
             self.measures_from = sample.at + RETRY_BACKOFF.pause(self.n_failed_trials);
         } else if may_grow && !is_busy && self.n_connections < CONNECTIONS_MAX {
             self.n_connections *= 2;
-            self.rate_before = Some(rate);
+            // The last measurement may have met a dip, whose end would look like a gain. On a full link, further
+            // connections only waste bytes.
+            let average = self.trial_failed.take().map(|failed| sample.rate_since(failed));
+            self.rate_before = Some(rate.max(average.unwrap_or(0.0)));
             self.measures_from = sample.at + latency;
         }
         self.n_connections
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the most connections that a download has in 20 seconds. `arriving` maps a second and the number of
+    /// connections to the bytes that arrive in that second.
+    fn most_connections(arriving: impl Fn(u64, usize) -> u64) -> usize {
+        let began = Instant::now();
+        let mut parallelism = Parallelism::new(began);
+        let (mut arrived_bytes, mut n_most) = (0, 1);
+        for second in 0..20 {
+            let waited = Duration::from_secs(second);
+            let sample = Sample {
+                at: began + waited,
+                arrived_bytes,
+                waited,
+            };
+            let n_connections = parallelism.update(sample, Duration::ZERO, 1, true);
+            n_most = n_most.max(n_connections);
+            arrived_bytes += arriving(second, n_connections);
+        }
+        n_most
+    }
+
+    #[test]
+    fn end_of_a_short_dip_of_a_full_link_is_no_gain() {
+        // The first trial has no earlier rate to compare with.
+        for dip in 2..20 {
+            let arriving = |second, _| if second == dip { 60 } else { 100 };
+            assert_eq!(most_connections(arriving), 2, "dip in second {dip}");
+        }
+    }
+
+    #[test]
+    fn connections_grow_once_other_downloads_have_left_the_link() {
+        let arriving = |second, n_connections| if second < 5 { 50 } else { 100 * n_connections as u64 };
+        assert_eq!(most_connections(arriving), CONNECTIONS_MAX);
     }
 }
