@@ -221,6 +221,36 @@ async fn a_leader_that_no_one_can_replace_survives_a_hanging_log() {
 }
 
 #[cfg(feature = "rocksdb")]
+fn snapshots(node: &TestNode) -> Vec<std::path::PathBuf> {
+    let Disk::Directory(directory) = &node.disk else {
+        panic!("made in memory");
+    };
+    let entries = std::fs::read_dir(directory.path().join("snap")).unwrap();
+    entries.map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Writes until `node` begins a snapshot, and waits until that is its only one. No further snapshot is due then.
+#[cfg(feature = "rocksdb")]
+async fn renew_snapshot(node: &TestNode) {
+    let applied = *node.handle().applied().borrow();
+    let is_new = |path: &std::path::PathBuf| {
+        // The name has the index at which the snapshot was requested. Its content may be newer.
+        let (index, _) = path.file_name().unwrap().to_str().unwrap().split_once('-').unwrap();
+        index.parse::<u64>().unwrap() > applied
+    };
+    let is_finished = |path: &std::path::PathBuf| is_new(path) && path.extension().is_none();
+    let renewed = async {
+        while !snapshots(node).iter().any(is_new) {
+            write_layout(node.handle()).await;
+        }
+        while !matches!(snapshots(node).as_slice(), [only] if is_finished(only)) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), renewed).await.unwrap();
+}
+
+#[cfg(feature = "rocksdb")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_snapshot_is_corrupt_stops_and_replaces_it_at_its_next_start() {
     use std::fs;
@@ -232,41 +262,23 @@ async fn a_leader_whose_snapshot_is_corrupt_stops_and_replaces_it_at_its_next_st
     }
     start_all(&mut nodes).await;
     let first = leader(&nodes).await;
-    let follower = (first + 1) % 3;
-    nodes[follower].kill().await;
-    // So many that the leader has purged them and has only a snapshot.
-    for _ in 0..50 {
-        write_layout(nodes[first].handle()).await;
+    let (behind, second) = ((first + 1) % 3, (first + 2) % 3);
+    nodes[behind].kill().await;
+    // The node that is behind must need a snapshot. A leader may put off its purge between two attempts to reach that
+    // node, but a follower has purged its log by the time of its next snapshot. So a follower becomes the leader.
+    for _ in 0..2 * short_log().kept_entries {
+        write_layout(nodes[second].handle()).await;
     }
-    let (Disk::Directory(directory), fatal) = (nodes[first].disk.clone(), nodes[first].fatal.clone()) else {
-        panic!("made in memory");
-    };
-    let snapshots = || {
-        fs::read_dir(directory.path().join("snap"))
-            .unwrap()
-            .map(|entry| entry.unwrap().path())
-    };
-    // The writes end just when a snapshot begins, so that no further snapshot replaces the corrupt one.
-    let applied = *nodes[first].handle().applied().borrow();
-    let is_new = |path: &std::path::Path| {
-        // The name has the index at which the snapshot was requested. Its content may be newer.
-        let (index, _) = path.file_name().unwrap().to_str().unwrap().split_once('-').unwrap();
-        index.parse::<u64>().unwrap() > applied
-    };
-    let renewed = async {
-        while !snapshots().any(|path| is_new(&path)) {
-            write_layout(nodes[first].handle()).await;
-        }
-        while !snapshots().all(|path| is_new(&path) && path.extension().is_none()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), renewed).await.unwrap();
-    let current = snapshots().next().unwrap().join("CURRENT");
+    renew_snapshot(&nodes[second]).await;
+    renew_snapshot(&nodes[second]).await;
+    nodes[first].hand_over().await;
+    assert_eq!(leader(&nodes).await, second);
+    let fatal = nodes[second].fatal.clone();
+    let current = snapshots(&nodes[second])[0].join("CURRENT");
     let file = fs::File::options().write(true).open(current).unwrap();
     file.write_all_at(b"X", 0).unwrap();
 
-    nodes[follower].start().await.unwrap();
+    nodes[behind].start().await.unwrap();
 
     let stops = async {
         while fatal.reasons().is_empty() {
@@ -279,10 +291,10 @@ async fn a_leader_whose_snapshot_is_corrupt_stops_and_replaces_it_at_its_next_st
         "{:?}",
         fatal.reasons()
     );
-    nodes[first].kill().await;
-    nodes[first].start().await.unwrap();
+    nodes[second].kill().await;
+    nodes[second].start().await.unwrap();
     assert_same_state(&nodes).await;
-    let current = fs::read(snapshots().next().unwrap().join("CURRENT")).unwrap();
+    let current = fs::read(snapshots(&nodes[second])[0].join("CURRENT")).unwrap();
     assert!(current.starts_with(b"MANIFEST"));
 }
 
