@@ -186,13 +186,15 @@ impl Cache {
         let images = (0..N_REMOVED).map(|number| records::name(1 + number * (self.n_tags / N_REMOVED)));
         let images: Vec<String> = images.map(|(repository, tag)| format!("{repository}:{tag}")).collect();
         self.node.run("remove", &images)?;
+        let began_at = Instant::now();
         self.node.run("gc", &[])?;
         let line = format!("kube_image_keeper_node_images_removed_total{{reason=\"removed\"}} {N_REMOVED}\n");
         let is_done = |node: &Node| {
             node.admin("metrics")
                 .is_ok_and(|text| String::from_utf8_lossy(&text).contains(&line))
         };
-        Ok(self.node.wait("the removal", is_done).await?.as_secs_f64())
+        self.node.wait("the removal", is_done).await?;
+        Ok(began_at.elapsed().as_secs_f64())
     }
 
     /// Writes until the node has made its next snapshot. The result includes the 5 ms between two writes.
