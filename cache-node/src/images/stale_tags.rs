@@ -5,8 +5,8 @@
 //! in each round, however many of its tags are stale. A tag that its registry denies or does not have is checked with
 //! exponential backoff.
 //!
-//! A round reads a limited number of tags, and the next round continues after them. So the rounds cost a large cache no
-//! more CPU time than a small one.
+//! A round reads a limited number of tags, and the next round continues after them. That bounds the CPU time of a round,
+//! however large the cache is.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,6 +30,7 @@ use crate::worker::{Next, Worker, WorkerError};
 
 /// Tags per read of the state.
 const PAGE: usize = 500;
+/// Maximum number of pages that one round reads.
 const PAGES_PER_ROUND: usize = 20;
 /// Maximum number of tags that one round checks at a registry.
 const PER_REGISTRY_MAX: usize = 1000;
