@@ -3,6 +3,8 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use proto::v1 as pb;
+use proto::v1::raft_client::RaftClient;
 use raft::{LogRoom, MetaHandle, WriteError};
 
 use super::harness::{
@@ -122,6 +124,24 @@ async fn a_follower_with_an_exhausted_disk_accepts_no_entries_and_catches_up_lat
     assert_eq!(layout_version(nodes[follower].handle()), version);
 }
 
+/// Offers the node a snapshot that has no vote and no files, and returns the reason for its refusal.
+async fn offer_snapshot(node: &TestNode) -> String {
+    let member = node.handle().member();
+    let header = pb::SnapshotHeader {
+        route: Some(pb::Route {
+            cluster_id: member.cluster.to_string(),
+            from: 9,
+            to: member.node.get(),
+        }),
+        ..Default::default()
+    };
+    let part = Some(pb::snapshot_part::Part::Header(header));
+    let address = &node.config.addresses.grpc;
+    let mut client = RaftClient::connect(format!("http://{address}")).await.unwrap();
+    let refused = client.snapshot(tokio_stream::once(pb::SnapshotPart { part })).await;
+    refused.unwrap_err().message().to_owned()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_an_exhausted_disk_accepts_no_snapshot() {
     let mut nodes = nodes(3, Disk::memory);
@@ -132,20 +152,17 @@ async fn a_follower_with_an_exhausted_disk_accepts_no_snapshot() {
     assert_same_state(&nodes).await;
 
     nodes[follower].health.set_room(LogRoom::Exhausted);
-    // The follower may still apply earlier entries, and its status may not show them yet.
-    let first_refused = write_layout(nodes[leader].handle()).await;
-
-    // So many that the leader has purged them and has only a snapshot.
+    // More entries than the leader keeps in its log.
     for _ in 0..100 {
         write_layout(nodes[leader].handle()).await;
     }
 
-    let applies_more = nodes[follower].wait_until("it has applied more", |_| {
-        layout_version(nodes[follower].handle()) >= first_refused
-    });
-    let waited = tokio::time::timeout(Duration::from_secs(3), applies_more).await;
-    assert!(waited.is_err(), "a snapshot was installed");
+    // The leader may put off its purge and offer no snapshot, so the test offers one.
+    let reason = offer_snapshot(&nodes[follower]).await;
+    assert!(reason.contains("the disk is full"), "{reason}");
     nodes[follower].health.set_room(LogRoom::Enough);
+    let reason = offer_snapshot(&nodes[follower]).await;
+    assert!(reason.contains("vote of a snapshot"), "{reason}");
     assert_same_state(&nodes).await;
 }
 
