@@ -152,10 +152,19 @@ async fn a_follower_with_an_exhausted_disk_accepts_no_snapshot() {
     assert_same_state(&nodes).await;
 
     nodes[follower].health.set_room(LogRoom::Exhausted);
+    // The follower may still apply earlier entries, and its status may not show them yet.
+    let first_refused = write_layout(nodes[leader].handle()).await;
+
     // More entries than the leader keeps in its log.
     for _ in 0..100 {
         write_layout(nodes[leader].handle()).await;
     }
+
+    let applies_more = nodes[follower].wait_until("it has applied more", |_| {
+        layout_version(nodes[follower].handle()) >= first_refused
+    });
+    let waited = tokio::time::timeout(Duration::from_secs(3), applies_more).await;
+    assert!(waited.is_err(), "a snapshot was installed");
 
     // The leader may put off its purge and offer no snapshot, so the test offers one.
     let reason = offer_snapshot(&nodes[follower]).await;
