@@ -19,6 +19,8 @@ use crate::worker::{Next, Worker, WorkerError};
 pub(crate) struct RegularChecks {
     checks: SourceChecks,
     interval_s: u64,
+    /// An image counts as recently pulled if its last recorded pull is at most this old.
+    pulled_within_s: u64,
     /// The number of intervals that had passed at the last step.
     n_intervals: Option<u64>,
 }
@@ -42,10 +44,14 @@ impl Worker for RegularChecks {
 }
 
 impl RegularChecks {
-    pub(crate) fn new(checks: &SourceChecks, interval: Duration) -> Self {
+    /// `recorded_every_s` is the pause between two recorded pulls of an image that is pulled all the time.
+    pub(crate) fn new(checks: &SourceChecks, interval: Duration, recorded_every_s: u64) -> Self {
+        let interval_s = interval.as_secs().max(1);
         Self {
             checks: checks.as_routine(),
-            interval_s: interval.as_secs().max(1),
+            interval_s,
+            // The second interval allows for a round that reaches an image later than the last round did.
+            pulled_within_s: interval_s.saturating_mul(2).saturating_add(recorded_every_s),
             n_intervals: None,
         }
     }
@@ -101,8 +107,7 @@ impl RegularChecks {
     /// image that merely sits in the cache, that pull would defeat the registry's cleanup rules.
     fn was_used_in_interval(&self, image: &ImageReference) -> Result<bool, ReadError> {
         let state = self.checks.metadata.local();
-        // Pulls are recorded with a delay, so look back two intervals.
-        let since_s = view::uptime_s(&state, now_ms())?.saturating_sub(2 * self.interval_s);
+        let since_s = view::uptime_s(&state, now_ms())?.saturating_sub(self.pulled_within_s);
         Ok(view::must_stay(&state, image)?
             || view::usage(&state, image)?.is_some_and(|usage| usage.used_at_s >= since_s))
     }

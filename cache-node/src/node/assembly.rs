@@ -181,7 +181,8 @@ impl Domain {
         };
         start_completion(config, base, Arc::new(attestations), to_complete);
         if let Some(interval) = config.freshness.check_interval() {
-            base.workers.start(RegularChecks::new(&source_checks(base), interval));
+            let checks = RegularChecks::new(&source_checks(base), interval, usage.recorded_every_s());
+            base.workers.start(checks);
         }
         let stale_tags = StaleTags::new(base.metadata.clone(), Arc::clone(&base.sources), Arc::clone(&tags));
         base.workers.start(stale_tags);

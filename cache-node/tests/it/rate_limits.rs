@@ -126,9 +126,10 @@ async fn regular_check_renews_the_last_pull_unless_the_source_counts_pulls() {
     let node = Node::start(&source, "freshness.check_interval = '1s'").await;
     node.cache(&image).await;
     let count = |method| source.count(&On::manifests().method(method));
-    eventually(SOON, "a download of the manifest", || async {
+    // The pulls of the next half minute are not recorded, and must still count for more than two intervals.
+    eventually(SOON, "four downloads of the manifest", || async {
         node.ask("HEAD /v2/source.example/team/hello/manifests/1").await;
-        (count(Method::GET) > 1).then_some(())
+        (count(Method::GET) > 4).then_some(())
     })
     .await;
 

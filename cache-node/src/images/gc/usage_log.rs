@@ -78,6 +78,11 @@ impl UsageLog {
         }
     }
 
+    /// Returns how much older than the last pull of an image its last recorded pull can be.
+    pub(crate) fn recorded_every_s(&self) -> u64 {
+        self.recorded_every_s
+    }
+
     /// Notes that a client got a blob.
     pub(crate) fn note_blob(&self, repository: &Repository, digest: &Digest) {
         let blob = image(repository, &ManifestReference::Digest(digest.clone()));
