@@ -95,6 +95,23 @@ impl Cluster {
         })
     }
 
+    /// Waits until every node reports that a tag serves the complete image of this `digest`. [`Self::wait_complete`]
+    /// does not wait for a tag that has moved, because its old image is complete.
+    ///
+    /// # Errors
+    /// If a node does not respond, or it takes too long.
+    pub fn wait_promoted(&self, tag: &str, digest: &str) -> Result<()> {
+        let is_promoted = |known: &Image| {
+            known.complete && known.digest == digest && format!("{}:{}", known.repository, known.tag) == tag
+        };
+        (0..self.nodes().len()).try_for_each(|node| {
+            wait::until(BACKGROUND_DEADLINE, tag, || {
+                let report: ImagesReport = self.ask(node, "images")?;
+                Ok(report.images.iter().any(is_promoted).then_some(()))
+            })
+        })
+    }
+
     /// Whether the cluster reports an image as complete.
     ///
     /// # Errors

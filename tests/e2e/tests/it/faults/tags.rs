@@ -99,7 +99,7 @@ fn moved_tag_is_served_at_once_and_its_old_image_if_the_source_fails_halfway() {
     world.restart_source();
     let new_is_served = || Ok((image::digests(world.cluster.proxy_url(), &name(&new))? == digests(&new)).then_some(()));
     wait::until(RECOVERY_MAX, "the new image", new_is_served).unwrap();
-    world.cluster.wait_complete(&name(&new)).unwrap();
+    world.cluster.wait_promoted(&name(&new), new.root().as_str()).unwrap();
     world.stop_source();
     world.assert_pulls(&new);
 }
