@@ -128,6 +128,7 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
         Command::Newer(newer) => match newer.extended() {
             Some(ExtendedCommand::PutRecalls(recalls)) => recalls::put(tx, recalls),
             Some(ExtendedCommand::LiftRecalls(digests)) => recalls::lift(tx, &digests),
+            Some(ExtendedCommand::NotePulls(images)) => usage::note_pulls(tx, &images),
             None => Err(too_old(newer.feature_level)),
         },
     }

@@ -252,7 +252,7 @@ impl Command {
         if let Self::Newer(newer) = self {
             return matches!(
                 newer.extended(),
-                Some(ExtendedCommand::PutRecalls(_) | ExtendedCommand::LiftRecalls(_))
+                Some(ExtendedCommand::PutRecalls(_) | ExtendedCommand::LiftRecalls(_) | ExtendedCommand::NotePulls(_))
             );
         }
         matches!(

@@ -42,7 +42,7 @@ impl FeatureLevel {
     /// An earlier version of a tag can be released on its own, a grant can have several logins, and the zones decide
     /// which nodes vote.
     pub const VERSIONS: Self = Self(13);
-    /// Images can be recalled.
+    /// Images can be recalled, and a pull can be recorded without cancelling a removal.
     pub const RECALLS: Self = Self(14);
     /// The highest level that this version supports.
     pub const SUPPORTED: Self = Self::RECALLS;

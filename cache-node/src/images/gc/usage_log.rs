@@ -11,7 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use meta::view::Keeper;
-use meta::{Candidate, Command, FeatureLevel, NoteUsage, Read, ReadError, USAGE_AT_ONCE_MAX, Usage, view};
+use meta::{
+    Candidate, Command, ExtendedCommand, FeatureLevel, NoteUsage, Read, ReadError, USAGE_AT_ONCE_MAX, Usage, view,
+};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
 use raft::MetaHandle;
 use retention::Rules;
@@ -264,12 +266,10 @@ impl Worker for UsageRecorder {
         }
         // Catch up first, so that the local state has every removal that was committed before these pulls.
         self.metadata.linearizable().await?;
-        let News { used, removed } = self.log.take_news(&self.metadata.local(), now_ms())?;
-        for used in used.chunks(USAGE_AT_ONCE_MAX) {
-            self.proposals.propose(Command::NoteUsage(NoteUsage {
-                used: used.to_vec(),
-                released: Vec::new(),
-            }));
+        let state = self.metadata.local();
+        let News { used, removed } = self.log.take_news(&state, now_ms())?;
+        for command in usage_commands(&state, used)? {
+            self.proposals.propose(command);
         }
         for (image, digest) in removed {
             let candidate = image.tag.map(|tag| Candidate {
@@ -280,6 +280,29 @@ impl Worker for UsageRecorder {
         }
         Ok(Next::Interval)
     }
+}
+
+/// Returns the commands that record the pulls of the `used` images. They cancel only the removals that `state` has,
+/// because a removal that is committed before these commands, but after `state`, is newer than the pulls.
+fn usage_commands(state: &impl Read, used: Vec<ImageReference>) -> Result<Vec<Command>, ReadError> {
+    let has_note_pulls = view::feature_level(state)? >= FeatureLevel::RECALLS;
+    let (mut pulls, mut cancelling) = (Vec::new(), Vec::new());
+    for image in used {
+        if has_note_pulls && view::usage(state, &image)?.is_none_or(|usage| usage.released_at_s.is_none()) {
+            pulls.push(image);
+        } else {
+            cancelling.push(image);
+        }
+    }
+    let note_pulls = |images: &[ImageReference]| ExtendedCommand::NotePulls(images.to_vec()).into();
+    let cancel_removals = |images: &[ImageReference]| {
+        let (used, released) = (images.to_vec(), Vec::new());
+        Command::NoteUsage(NoteUsage { used, released })
+    };
+    let pulls = pulls.chunks(USAGE_AT_ONCE_MAX).map(note_pulls);
+    Ok(pulls
+        .chain(cancelling.chunks(USAGE_AT_ONCE_MAX).map(cancel_removals))
+        .collect())
 }
 
 /// The pulled images that need a record.

@@ -40,14 +40,7 @@ pub(super) fn reasons_add_up<R: Read>(tx: &Transaction<R>) -> bool {
 }
 
 pub(super) fn note<R: Read>(tx: &mut Transaction<R>, command: &NoteUsage) -> Result<Outcome, Refusal> {
-    let references = || command.used.iter().chain(&command.released);
-    if references().count() > USAGE_AT_ONCE_MAX {
-        let what = "images".to_owned();
-        return Err(Rejected::TooMany { what }.into());
-    }
-    if !references().all(is_canonical) {
-        return Err(Rejected::ReferenceNotCanonical.into());
-    }
+    check_references(command.used.iter().chain(&command.released))?;
     for image in &command.used {
         note_use(tx, image)?;
     }
@@ -55,6 +48,28 @@ pub(super) fn note<R: Read>(tx: &mut Transaction<R>, command: &NoteUsage) -> Res
         release(tx, image)?;
     }
     Ok(Outcome::UsageNoted)
+}
+
+/// Records the use of every image that is not removed.
+pub(super) fn note_pulls<R: Read>(tx: &mut Transaction<R>, images: &[ImageReference]) -> Result<Outcome, Refusal> {
+    check_references(images.iter())?;
+    for image in images {
+        if view::usage(tx, image)?.is_none_or(|usage| usage.released_at_s.is_none()) {
+            note_use(tx, image)?;
+        }
+    }
+    Ok(Outcome::UsageNoted)
+}
+
+fn check_references<'a>(mut references: impl Iterator<Item = &'a ImageReference> + Clone) -> Result<(), Rejected> {
+    if references.clone().count() > USAGE_AT_ONCE_MAX {
+        let what = "images".to_owned();
+        return Err(Rejected::TooMany { what });
+    }
+    if !references.all(is_canonical) {
+        return Err(Rejected::ReferenceNotCanonical);
+    }
+    Ok(())
 }
 
 /// Whether a reference names either a tag or a digest.

@@ -1,7 +1,7 @@
 //! The commands that were added after [`Command`] was released. [`Command::Newer`] carries them.
 
 use minicbor::{Decode, Encode};
-use oci::Digest;
+use oci::{Digest, ImageReference};
 
 use super::{Command, NewerCommand};
 use crate::codec::{self, DecodeError};
@@ -23,12 +23,16 @@ pub enum ExtendedCommand {
     /// Ends the recalls of these digests.
     #[n(1001)]
     LiftRecalls(#[cbor(n(0), with = "crate::codec::text")] Vec<Digest>),
+    /// Records pulls like [`NoteUsage::used`](super::NoteUsage::used), but cancels no removal. An image may be removed
+    /// while its pull is being recorded, and then stays removed.
+    #[n(1002)]
+    NotePulls(#[cbor(n(0), with = "crate::codec::text")] Vec<ImageReference>),
 }
 
 impl ExtendedCommand {
     fn feature_level(&self) -> FeatureLevel {
         match self {
-            Self::PutRecalls(_) | Self::LiftRecalls(_) => FeatureLevel::RECALLS,
+            Self::PutRecalls(_) | Self::LiftRecalls(_) | Self::NotePulls(_) => FeatureLevel::RECALLS,
         }
     }
 
@@ -36,6 +40,7 @@ impl ExtendedCommand {
         match self {
             Self::PutRecalls(_) => "put_recalls",
             Self::LiftRecalls(_) => "lift_recalls",
+            Self::NotePulls(_) => "note_pulls",
         }
     }
 

@@ -499,7 +499,8 @@ fn script_of_level_9() -> Vec<Command> {
 }
 
 #[test]
-fn recalls_keep_their_bytes() {
+fn recalls_and_pulls_keep_their_bytes() {
+    let pulled = "docker.io/library/nginx:1.27".parse().unwrap();
     let [recalled, lifted, child] = [b"1", b"2", b"3"].map(|text| oci::Digest::sha256(text));
     let mut named = meta::Recall::new(recalled, "GHSA-1".to_owned());
     (named.repository, named.children) = (Some(repository(0).to_string()), vec![child]);
@@ -507,6 +508,7 @@ fn recalls_keep_their_bytes() {
         envelope(100, 1000, meta::ExtendedCommand::PutRecalls(vec![named]).into()),
         envelope(101, 1000, recall(&lifted)),
         envelope(102, 1000, lift(&lifted)),
+        envelope(103, 1000, meta::ExtendedCommand::NotePulls(vec![pulled]).into()),
     ];
     let mut replica = Replica::raised();
     apply_all(&mut replica, &envelopes);

@@ -31,6 +31,7 @@ pub(crate) enum Step {
     Desire(ImageReference),
     DesireNoMore(ImageReference),
     Use(ImageReference),
+    Pull(ImageReference),
     Release(ImageReference),
     /// The first tag is frozen at this manifest, or unfrozen.
     Freeze(Option<usize>),
@@ -56,6 +57,7 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => an_image().prop_map(Step::Desire),
         1 => an_image().prop_map(Step::DesireNoMore),
         1 => an_image().prop_map(Step::Use),
+        1 => an_image().prop_map(Step::Pull),
         1 => an_image().prop_map(Step::Release),
         1 => proptest::option::of(0..manifests().len()).prop_map(Step::Freeze),
         1 => an_image().prop_map(Step::Gone),
@@ -124,6 +126,7 @@ pub(crate) fn command(replica: &Replica, step: Step) -> Command {
             used: vec![image],
             released: Vec::new(),
         }),
+        Step::Pull(image) => meta::ExtendedCommand::NotePulls(vec![image]).into(),
         Step::Freeze(number) => {
             let frozen = number.map(|number| rule("latest", Some(&manifests()[number].digest), None));
             set_rules(frozen.into_iter().collect())

@@ -326,6 +326,7 @@ fn unknown_images_are_ignored_and_ambiguous_references_rejected() {
         ..by_digest(&blob(0).digest)
     };
     let commands = [
+        meta::ExtendedCommand::NotePulls(vec![ambiguous.clone()]).into(),
         Command::NoteUsage(NoteUsage {
             used: vec![ambiguous.clone()],
             released: Vec::new(),

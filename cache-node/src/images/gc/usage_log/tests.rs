@@ -111,6 +111,50 @@ async fn earlier_pull_cancels_no_removal_in_a_new_cluster() {
     assert_eq!(log.take_news(&state.records, now_ms()).unwrap(), News::default());
 }
 
+/// Returns the commands for a pull of an image whose last recorded use is old.
+async fn commands_for_pull(state: &mut State, image: &ImageReference) -> Vec<Command> {
+    collect(state, RECORDED_EVERY_S, None);
+    let used = used_by(state, image).await;
+    assert_eq!(used, std::slice::from_ref(image));
+    usage_commands(&state.records, used).unwrap()
+}
+
+fn usage(state: &State, image: &ImageReference) -> Usage {
+    view::usage(&state.records, image).unwrap().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_that_overtakes_the_record_of_a_pull_holds_until_a_later_pull() {
+    for image in [reference(1), by_digest(1)] {
+        let (mut state, images) = (State::new(), std::slice::from_ref(&image));
+        serve(&mut state, 1);
+        note(&mut state, images, &[]);
+        let commands = commands_for_pull(&mut state, &image).await;
+        note(&mut state, &[], images);
+        for command in commands {
+            state.apply(command);
+        }
+        assert!(usage(&state, &image).released_at_s.is_some(), "{image}");
+        for command in commands_for_pull(&mut state, &image).await {
+            state.apply(command);
+        }
+        assert_eq!(usage(&state, &image).released_at_s, None, "{image}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pull_renews_the_last_use_during_and_after_an_upgrade() {
+    for level in [FeatureLevel::VERSIONS, FeatureLevel::SUPPORTED] {
+        let mut state = State::of_level(level);
+        serve(&mut state, 1);
+        let before_s = usage(&state, &reference(1)).used_at_s;
+        for command in commands_for_pull(&mut state, &reference(1)).await {
+            state.apply(command);
+        }
+        assert!(usage(&state, &reference(1)).used_at_s > before_s, "{level}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn image_that_is_removed_while_it_is_pulled_is_stored_again() {
     let mut state = State::new();
