@@ -41,6 +41,9 @@ const TAG_RECORDED_WITHIN: Duration = Duration::from_secs(5);
 const TAG_PULLED_WITHIN_S: u64 = 60;
 /// How long the pull of a blob is remembered while the blob is still being downloaded.
 const DOWNLOADED_WITHIN: Duration = Duration::from_mins(15);
+/// How much the age of a removal can be overestimated. The uptime is rounded down to seconds twice, jumps at a GC run,
+/// and depends on the clocks of two nodes.
+const REMOVAL_AGE_ERROR_S: u64 = 5;
 /// Maximum number of pulled images in memory between two flushes.
 const PULLED_MAX: usize = 5000;
 
@@ -60,6 +63,8 @@ struct Pulled {
     digest: Digest,
     /// Whether the state had the image at the time of the first pull.
     was_stored: bool,
+    /// Whether the state had a removal of the image at that time.
+    was_removed: bool,
     /// Whether all pulls came from clients without a proxy, so that it is unknown whether they continue a tag's pull.
     is_direct: bool,
     /// Times of the first and the last pull.
@@ -119,6 +124,7 @@ impl UsageLog {
         let pulled = Pulled {
             digest: digest.clone(),
             was_stored: is_stored(state, &image)?,
+            was_removed: is_removed(state, &image)?,
             is_direct,
             since: Instant::now(),
             at: Instant::now(),
@@ -211,10 +217,11 @@ impl UsageLog {
 }
 
 impl Pulled {
-    /// Whether an image of this `usage` had been removed before the last pull. Both times are rounded to seconds.
+    /// Whether an image of this `usage` had been removed before the last pull. The times decide only if the state did
+    /// not have the removal at the first pull, for example because this node was behind.
     fn is_after_removal(&self, usage: Usage, uptime_s: u64) -> bool {
         let removed_ago_s = usage.released_at_s.map(|at_s| uptime_s.saturating_sub(at_s));
-        removed_ago_s.is_some_and(|ago_s| self.at.elapsed().as_secs() + 1 < ago_s)
+        self.was_removed || removed_ago_s.is_some_and(|ago_s| self.at.elapsed().as_secs() + REMOVAL_AGE_ERROR_S < ago_s)
     }
 }
 
@@ -242,6 +249,12 @@ fn is_stored(state: &impl Read, image: &ImageReference) -> Result<bool, ReadErro
         Some(digest) => Ok(view::manifest(state, digest)?.is_some()),
         None => Ok(view::usage(state, image)?.is_some()),
     }
+}
+
+/// Whether an image is in the grace period of a removal.
+fn is_removed(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
+    // The first check spares a pull by digest the search for the tags and indexes that have its manifest.
+    Ok(view::is_image(state, image)? && view::usage(state, image)?.is_some_and(|usage| usage.released_at_s.is_some()))
 }
 
 fn image(repository: &Repository, reference: &ManifestReference) -> ImageReference {
@@ -288,7 +301,7 @@ fn usage_commands(state: &impl Read, used: Vec<ImageReference>) -> Result<Vec<Co
     let has_note_pulls = view::feature_level(state)? >= FeatureLevel::RECALLS;
     let (mut pulls, mut cancelling) = (Vec::new(), Vec::new());
     for image in used {
-        if has_note_pulls && view::usage(state, &image)?.is_none_or(|usage| usage.released_at_s.is_none()) {
+        if has_note_pulls && !is_removed(state, &image)? {
             pulls.push(image);
         } else {
             cancelling.push(image);

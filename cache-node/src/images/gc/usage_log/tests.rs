@@ -111,6 +111,38 @@ async fn earlier_pull_cancels_no_removal_in_a_new_cluster() {
     assert_eq!(log.take_news(&state.records, now_ms()).unwrap(), News::default());
 }
 
+#[tokio::test(start_paused = true)]
+async fn earlier_pull_cancels_no_removal_if_the_uptime_jumps_at_a_gc_run() {
+    let mut state = State::new();
+    serve(&mut state, 1);
+    let log = pull(&state, &reference(1));
+    note(&mut state, &[], &[reference(1)]);
+    collect(&mut state, 2, None);
+    assert_eq!(recorded(&state, &log).await, News::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pull_right_after_a_removal_cancels_it() {
+    for image in [reference(1), by_digest(1)] {
+        let (mut state, images) = (State::new(), std::slice::from_ref(&image));
+        serve(&mut state, 1);
+        note(&mut state, images, images);
+        let now_ms = view::cluster(&state.records).unwrap().unwrap().logical_now_ms;
+        let news = pull(&state, &image).take_news(&state.records, now_ms).unwrap();
+        assert_eq!(news.used, images);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pull_through_a_node_that_is_behind_cancels_an_older_removal() {
+    let mut state = State::new();
+    serve(&mut state, 1);
+    let log = pull(&state, &reference(1));
+    note(&mut state, &[], &[reference(1)]);
+    collect(&mut state, 60, None);
+    assert_eq!(recorded(&state, &log).await.used, [reference(1)]);
+}
+
 /// Returns the commands for a pull of an image whose last recorded use is old.
 async fn commands_for_pull(state: &mut State, image: &ImageReference) -> Vec<Command> {
     collect(state, RECORDED_EVERY_S, None);
